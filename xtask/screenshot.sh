@@ -52,7 +52,7 @@ draw cluster 92
 
 echo "watching the demo traffic for 75 seconds"
 # A leader change shortly before the end shows in the map and the events.
-(sleep 69 && chronikctl raft step-down --group shop.orders/2 --yes) &
+(sleep 69 && chronikctl raft step-down shop.orders/2 --yes) &
 chronikctl tui -c local --snapshot --svg --size 160x44 --for 75s >overview.svg
 wait $!
 

@@ -67,7 +67,7 @@ jobs:
         run: |
           docker load --input ../../../target/packages/*-image.tar
           docker compose --profile monitoring up --wait
-          docker compose run --rm chronikctl health --wait=2m
+          docker compose run --rm chronikctl wait healthy --within 2m
           # Only traffic for the panels, so its verdict on a shared runner does not matter.
           ../../../target/dist/chronik-bench -b 127.0.0.1:9092 --mode e2e --rate 500 --duration 2m || true
           for uid in $(jq --raw-output .uid ../../grafana/dashboards/*.json); do
@@ -87,7 +87,7 @@ jobs:
           kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
           helm install chronik deploy/helm/chronik --wait --timeout 10m \
             --set security.mode=insecure,spread.hosts=preferred,resources.requests.cpu=250m
-          kubectl exec chronik-0 -- chronikctl health --wait=2m
+          kubectl exec chronik-0 -- chronikctl wait healthy --within 2m
           kubectl exec chronik-0 -- chronikctl topic create smoke --yes
           echo hello | kubectl exec --stdin chronik-0 -- chronikctl produce smoke
           kubectl rollout restart statefulset/chronik

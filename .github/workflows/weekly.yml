@@ -21,6 +21,7 @@ jobs:
           - { name: varying-shards, only: "test-vary-shards,chaos-pr-vary-shards" }
           - { name: secure, only: "chaos-pr-secure,dist,verify-kubelet-secure" }
           - { name: one-node, only: "java-1,kafka-python-1,librdkafka-1" }
+          - { name: object-stores, only: "backup-azurite,backup-seaweedfs" }
           - { name: install, only: cargo-install }
           - { name: coverage, only: coverage }
     runs-on: ubuntu-24.04

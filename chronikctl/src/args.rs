@@ -5,8 +5,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use chronik_admin::{CheckCode, Override};
 use chronik_context::Access;
-use clap::Args;
+use clap::{Arg, ArgAction, ArgMatches, Args};
 
 use crate::output::{Colour, Format};
 
@@ -88,26 +89,101 @@ pub(crate) struct Consent {
     /// The context's name, to confirm a change to a protected context in scripts
     #[arg(long, value_name = "CONTEXT")]
     pub(crate) confirm: Option<String>,
-    /// How to treat a failed check
-    #[arg(
-        long,
-        value_name = "MODE",
-        default_value = "strict",
-        hide_possible_values = true,
-        help = "On a failed safety check: strict aborts, warn continues"
-    )]
-    pub(crate) checks: Checks,
-    /// Proceed even if a Raft group would lose its quorum or its last replica
-    #[arg(long)]
-    pub(crate) force_unsafe: bool,
+    #[command(flatten)]
+    overrides: Overrides,
+}
+
+impl Consent {
+    /// Whether the operator has given the flag that overrides this check.
+    pub(crate) fn overrides(&self, check: CheckCode) -> bool {
+        let flag = check.overridden_by();
+        flag.is_some_and(|flag| self.overrides.given.contains(&flag))
+    }
+
+    /// Whether the command has the flag that overrides this check, if any flag does.
+    pub(crate) fn offers_override(&self, check: CheckCode) -> bool {
+        let flag = check.overridden_by();
+        flag.is_none_or(|flag| self.overrides.offered.contains(&flag))
+    }
+}
+
+/// Reads the flags of [`override_flags`]. It defines none itself, because each command has only those that its checks use.
+#[derive(Clone, Debug, Default)]
+struct Overrides {
+    offered: Vec<Override>,
+    given: Vec<Override>,
 }
 
 /// How to treat a failed check.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Checks {
-    #[default]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Checks {
     Strict,
     Warn,
+}
+
+const CHECKS: &str = "checks";
+const FORCE_UNSAFE: &str = "force-unsafe";
+const ACCEPT_DATA_LOSS: &str = "accept-data-loss";
+
+/// Defines the flags that override the checks of a command with a [`Consent`], as in `#[command(args = override_flags(..))]`.
+pub(crate) fn override_flags(flags: &[Override]) -> Vec<Arg> {
+    let define = |name: &'static str| Arg::new(name).long(name).help_heading("Confirmation");
+    let flags = flags.iter().map(|flag| match flag {
+        Override::ChecksWarn => define(CHECKS)
+            .value_name("MODE")
+            .value_parser(clap::value_parser!(Checks))
+            .default_value("strict")
+            .hide_possible_values(true)
+            .help("On a failed safety check: strict aborts, warn continues"),
+        Override::ForceUnsafe => define(FORCE_UNSAFE)
+            .action(ArgAction::SetTrue)
+            .help("Proceed even if a Raft group would lose its quorum or its last replica"),
+        Override::AcceptDataLoss => define(ACCEPT_DATA_LOSS)
+            .action(ArgAction::SetTrue)
+            .help("Proceed even if stored records are lost for good; --dry-run says which"),
+    });
+    flags.collect()
+}
+
+impl Args for Overrides {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}
+
+impl clap::FromArgMatches for Overrides {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Overrides, clap::Error> {
+        // Every flag has a default, so a flag without a value is one that the command does not have.
+        let read_switch = |name: &str| matches.try_get_one::<bool>(name).ok().flatten().copied();
+        let checks = matches.try_get_one::<Checks>(CHECKS).ok().flatten();
+
+        let mut overrides = Overrides::default();
+        for (flag, is_given) in [
+            (
+                Override::ChecksWarn,
+                checks.map(|mode| *mode == Checks::Warn),
+            ),
+            (Override::ForceUnsafe, read_switch(FORCE_UNSAFE)),
+            (Override::AcceptDataLoss, read_switch(ACCEPT_DATA_LOSS)),
+        ] {
+            if is_given.is_some() {
+                overrides.offered.push(flag);
+            }
+            if is_given == Some(true) {
+                overrides.given.push(flag);
+            }
+        }
+        Ok(overrides)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Overrides::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 /// Bytes per second; `None` means unlimited.

@@ -32,6 +32,9 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// The names of the command and its subcommands, such as `topic list`. Only `parse_words` sets it.
+    #[arg(skip)]
+    pub(crate) path: String,
 }
 
 impl Cli {
@@ -39,13 +42,17 @@ impl Cli {
     pub(crate) fn parse_words(
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Cli, clap::Error> {
-        let mut command = help::group_commands(Cli::command());
+        let mut command = Cli::command();
         let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
-        let matches = command.try_get_matches_from_mut(&words)?;
+        let matches = command
+            .try_get_matches_from_mut(&words)
+            .map_err(|error| arrange_help(error, &words))?;
         if let Some(message) = find_plus_sign(&command, &matches) {
             return Err(clap::Error::raw(ErrorKind::ValueValidation, message + "\n"));
         }
-        let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+        let mut cli =
+            Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+        cli.path = name_command(&matches);
 
         // Of a repeated global flag, clap keeps only the values on one side of a subcommand. A lost property might be the
         // one that turns TLS on.
@@ -60,6 +67,26 @@ impl Cli {
         }
         Ok(cli)
     }
+}
+
+/// Clap returns help as an error. Arranging the help visits every command, so it is only done once help is wanted.
+fn arrange_help(error: clap::Error, words: &[OsString]) -> clap::Error {
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let arranged = help::arrange(Cli::command()).try_get_matches_from(words);
+            arranged.err().unwrap_or(error)
+        }
+        _ => error,
+    }
+}
+
+fn name_command(mut matches: &ArgMatches) -> String {
+    let mut names = Vec::new();
+    while let Some((name, below)) = matches.subcommand() {
+        names.push(name);
+        matches = below;
+    }
+    names.join(" ")
 }
 
 /// Describes the first integer argument that was typed with a plus sign. Clap reads `--replicas +1` as 1, although the
@@ -104,6 +131,7 @@ const EXITS: &str = "Exit codes:
   10   negative result: unhealthy, not verified, wait timed out
   11   blocked by a safety check or by the context's protection
   12   stale: the cluster no longer has the expected state
+  13   partial: the backup lacks unavailable partitions
   130  interrupted
 
 Start here:
@@ -115,22 +143,20 @@ Start here:
 pub(crate) enum Command {
     /// Shows nodes, leaders and overall health
     #[command(
-        after_help = "Examples:\n  chronikctl status\n  chronikctl status --extra\n  chronikctl status -w\n  chronikctl status -o json | jq .data.health.healthy"
+        after_help = "Examples:\n  chronikctl status\n  chronikctl status --all\n  chronikctl status -w\n  chronikctl status -o json | jq .data.health.healthy"
     )]
     Status(status::Args),
-    /// Finds noisy clients, busy topics and groups, and hot partitions and keys; -w keeps the table live
+    /// Finds noisy clients, and hot partitions and keys; -w keeps the table live
     #[command(
         after_help = "Examples:\n  chronikctl top -w\n  chronikctl top --topic orders --sort in    # who produces to this topic\n  chronikctl top partitions\n  chronikctl top keys orders"
     )]
     Top(top::Top),
-    /// Checks whether the cluster is healthy; exits 10 if not
-    #[command(
-        after_help = "Examples:\n  chronikctl health\n  chronikctl health --wait=1m --expect-nodes 3"
-    )]
+    /// Checks whether the cluster is healthy; exits 10 if not, and `wait healthy` waits until it is
+    #[command(after_help = "Examples:\n  chronikctl health\n  chronikctl health --expect-nodes 3")]
     Health(health::Args),
     /// Checks one metric for a monitoring system: exits 0 ok, 1 warning, 2 critical, 3 unknown
     #[command(
-        after_help = "Examples:\n  chronikctl check raft\n  chronikctl check disk --warn 70 --crit 85\n  chronikctl check lag --crit 10s -f prometheus\n  chronikctl check clock -f json"
+        after_help = "Examples:\n  chronikctl check raft\n  chronikctl check disk --warn 70 --crit 85\n  chronikctl check lag --crit 10s --prometheus\n  chronikctl check clock -o json"
     )]
     Check(check::Args),
     /// Waits for a condition; exits 10 on timeout
@@ -142,7 +168,7 @@ pub(crate) enum Command {
     /// Inspects and manages Raft groups: one per partition, plus `meta` for the metadata log
     #[command(subcommand)]
     Raft(raft::Raft),
-    /// Shows and balances partition leadership
+    /// Balances partition leadership
     #[command(subcommand)]
     Leaders(leaders::Leaders),
     /// Lists, describes and reassigns partitions
@@ -153,7 +179,7 @@ pub(crate) enum Command {
     Rebalance(rebalance::Rebalance),
     /// Streams cluster events as they happen
     #[command(
-        after_help = "Examples:\n  chronikctl events\n  chronikctl events --since 10m --kind LEADER_CHANGED,LEADER_LOST\n  chronikctl events -o jsonl --for 1m"
+        after_help = "Examples:\n  chronikctl events\n  chronikctl events --since 10m --only LEADER_CHANGED,LEADER_LOST\n  chronikctl events -o jsonl --for 1m"
     )]
     Events(events::Args),
     /// Lists nodes, takes them out for maintenance, drains and decommissions them
@@ -176,16 +202,16 @@ pub(crate) enum Command {
     Config(config::Config),
     /// Prints topics with their settings, ACLs and quotas as a TOML file
     #[command(
-        after_help = "Examples:\n  chronikctl export > kafka.toml\n  chronikctl export --match 'shop.*' --only topics,acls > shop.toml"
+        after_help = "Examples:\n  chronikctl export > kafka.toml\n  chronikctl export 'shop.*' --only topics,acls > shop.toml"
     )]
     Export(files::export::Args),
     /// Shows how the cluster has drifted from an exported file; exits 10 if it has
     #[command(
-        after_help = "Examples:\n  chronikctl diff -f kafka.toml\n  chronikctl diff -f shop.toml --prune -o json"
+        after_help = "Examples:\n  chronikctl diff kafka.toml\n  chronikctl diff shop.toml --prune -o json"
     )]
     Diff(files::diff::Args),
     /// Creates and changes topics, ACLs and quotas as a file says
-    #[command(long_about = files::apply::LONG_ABOUT, after_help = "Examples:\n  chronikctl apply -f kafka.toml\n  chronikctl apply -f shop.toml --prune --dry-run")]
+    #[command(long_about = files::apply::LONG_ABOUT, after_help = "Examples:\n  chronikctl apply kafka.toml\n  chronikctl apply shop.toml --prune --dry-run")]
     Apply(files::apply::Args),
     /// Manages consumer groups, and shows their lag
     #[command(subcommand, alias = "groups")]
@@ -200,7 +226,7 @@ pub(crate) enum Command {
     Produce(produce::Args),
     /// Prints or searches the records of a topic, or replays them to another; stops at the end unless -f is given
     #[command(
-        after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide    # find the records with this key\n  chronikctl consume orders --registry http://registry:8081 --where '.value.total > 100'    # Avro, Protobuf or JSON Schema\n  chronikctl consume orders --value-as 'proto:shop.proto#shop.Order' --key-as long\n  chronikctl consume __consumer_offsets --where '.key.group == \"billing\"' -o wide\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --isolation read-committed\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json\n  chronikctl consume orders.dlq --grep error=timeout --resend-to orders --dry-run    # replay dead letters\n  chronikctl consume orders.dlq --records 0:17,2:100-199 --resend-to orders\n  chronikctl consume orders --from-node 3 --stale    # one replica, also without a quorum"
+        after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders --key customer-7 -o wide\n  chronikctl consume orders --last 10 -f\n  chronikctl consume orders --registry http://registry:8081 --where '.value.total > 100'    # Avro, Protobuf or JSON Schema\n  chronikctl consume orders --value-as 'proto:shop.proto#shop.Order' --key-as long\n  chronikctl consume __consumer_offsets --where '.key.group == \"billing\"' -o wide\n  chronikctl consume orders --from 1h --until 10m --grep 'refund|cancel'\n  chronikctl consume orders --group billing -f\n  chronikctl consume orders --isolation read-committed\n  chronikctl consume orders --format '%p/%o %k=%v\\n'\n  chronikctl consume orders -o jsonl > orders.jsonl    # for produce --json\n  chronikctl consume orders.dlq --grep error=timeout --resend-to orders --dry-run    # replay dead letters\n  chronikctl consume orders.dlq --records 0:17,2:100-199 --resend-to orders\n  chronikctl consume orders --node 3 --stale    # one replica, also without a quorum"
     )]
     Consume(Box<consume::Args>),
     /// Opens a live dashboard: health, throughput, topics, messages and consumer lag
@@ -208,7 +234,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  chronikctl tui\n  chronikctl tui -b prod:9092\n  chronikctl tui --view partitions --read-only\n  chronikctl tui --snapshot --size 120x40\n  chronikctl tui --snapshot --svg --for 1m > incident.svg\n  chronikctl tui --replay night.jsonl --speed 10"
     )]
     Tui(tui::Args),
-    /// Starts and stops local clusters, and shows cluster status
+    /// Restarts all nodes in turn, and starts and stops local clusters
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Shows and finalizes a rolling upgrade
@@ -243,7 +269,7 @@ pub(crate) enum Command {
     Whoami,
     /// Checks whether the ACLs allow an operation, and names the deciding one; exits 10 if they do not
     #[command(
-        after_help = "Examples:\n  chronikctl can-i write topic:orders\n  chronikctl can-i read group:billing --as alice --host 10.0.0.7\n  chronikctl can-i alter cluster"
+        after_help = "Examples:\n  chronikctl can-i write topic:orders\n  chronikctl can-i read group:billing --principal alice --host 10.0.0.7\n  chronikctl can-i alter cluster"
     )]
     CanI(can_i::Args),
     /// Manages contexts: named clusters to connect to
@@ -267,12 +293,12 @@ pub(crate) enum Command {
         after_help = "Examples:\n  source <(chronikctl completions bash)\n  chronikctl completions fish > ~/.config/fish/completions/chronikctl.fish"
     )]
     Completions(completions::Args),
-    /// Collects and analyzes support bundles
+    /// Collects support bundles
     #[command(subcommand)]
     Bundle(bundle::Bundle),
     /// Lists the causes of problems, with their consequences and remedies; exits 10 if it finds any
     #[command(
-        after_help = "Examples:\n  chronikctl doctor\n  chronikctl doctor --since 1h -o json | jq '.data.findings[].code'\n  chronikctl doctor -o json | jq -r '.data.findings[].next'"
+        after_help = "Examples:\n  chronikctl doctor\n  chronikctl doctor for-support.tar.gz    # from `bundle create`\n  chronikctl doctor --since 1h -o json | jq '.data.findings[].code'\n  chronikctl doctor -o json | jq -r '.data.findings[].next'"
     )]
     Doctor(doctor::Args),
     /// Lists the changes made from this machine, and can undo them
@@ -286,9 +312,9 @@ pub(crate) enum Command {
     /// Prints the reference of this command line as Markdown
     #[command(hide = true)]
     Reference,
-    /// Shows the versions of this program and of the nodes
-    #[command(after_help = "Examples:\n  chronikctl version\n  chronikctl version --nodes")]
-    Version(version::Args),
+    /// Shows the version of this program; `upgrade status` shows those of the nodes
+    #[command(after_help = "Examples:\n  chronikctl version")]
+    Version,
 }
 
 /// Runs the parsed command. If it fails because the cluster has lost its quorum, the error says so.
@@ -302,7 +328,6 @@ pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandO
     // The other commands report a lost quorum themselves, or are not about the context's cluster.
     let needs_quorum = match command {
         Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::RollingRestart(_)),
-        Command::Bundle(bundle) => matches!(bundle, bundle::Bundle::Create(_)),
         Command::Cert(_) | Command::CanI(_) => false,
         Command::Doctor(_) | Command::Health(_) | Command::Tui(_) | Command::Context(_) => false,
         _ => true,
@@ -406,54 +431,6 @@ async fn dispatch(session: &Session, command: &Command) -> Result<CommandOutput,
             _ = print(&(chronik_cli::render_reference(Cli::command()) + "\n"));
             Ok(CommandOutput::Printed(Verdict::Yes))
         }
-        Command::Version(args) => version::run(session, args).await.map(CommandOutput::from),
-    }
-}
-
-/// Whether a command is read-only and can therefore be repeated.
-pub(crate) fn is_read(command: &Command) -> bool {
-    match command {
-        Command::Status(_) | Command::Top(_) | Command::Health(_) | Command::Check(_) => true,
-        Command::Explain(_) | Command::Doctor(_) | Command::Migrate(_) => true,
-        Command::Diff(_) => true,
-        Command::Config(config) => !matches!(config, config::Config::Set(_)),
-        Command::Raft(raft) => matches!(raft, raft::Raft::Status(_) | raft::Raft::History(_)),
-        Command::Node(node) => matches!(
-            node,
-            node::Node::List(_)
-                | node::Node::Describe(_)
-                | node::Node::RestartCheck(_)
-                | node::Node::Maintenance(node::Maintenance::Status)
-        ),
-        Command::Snapshot(snapshot) => snapshot::is_read(snapshot),
-        Command::Backup(backup) => matches!(
-            backup,
-            backup::Backup::Status(_) | backup::Backup::RestoreStatus
-        ),
-        Command::Storage(storage) => matches!(storage, storage::Storage::Status(_)),
-        Command::Topic(topic) => matches!(topic, topic::Topic::List(_) | topic::Topic::Describe(_)),
-        Command::Group(group) => matches!(
-            group,
-            group::GroupCommand::List(_)
-                | group::GroupCommand::Describe(_)
-                | group::GroupCommand::Lag(_)
-        ),
-        Command::Txn(txn) => !matches!(txn, txn::Txn::Abort(_)),
-        Command::Leaders(leaders) => matches!(leaders, leaders::Leaders::Show),
-        Command::Rebalance(rebalance) => matches!(
-            rebalance,
-            rebalance::Rebalance::Plan(_)
-                | rebalance::Rebalance::Status(_)
-                | rebalance::Rebalance::Verify(_)
-                | rebalance::Rebalance::Diff(_)
-        ),
-        Command::Partition(partition) => !matches!(partition, partition::Partition::Reassign(_)),
-        Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::Status(_)),
-        Command::Upgrade(upgrade) => matches!(upgrade, upgrade::Upgrade::Status),
-        Command::Security(security::Security::Status) | Command::Whoami | Command::CanI(_) => true,
-        Command::User(user::User::List) | Command::Token(token::Token::List) => true,
-        Command::Acl(acl::Acl::List(_)) | Command::Role(role::Role::List) => true,
-        Command::Quota(quota::Quota::List(_)) => true,
-        _ => false,
+        Command::Version => Ok(version::run().into()),
     }
 }

@@ -102,13 +102,13 @@ fn noun(command: &str, arg: &str) -> Option<ArgKind> {
         ("group" | "explain" | "consume" | "acl", "group" | "groups" | "to_group") => {
             Some(ArgKind::Group)
         }
-        ("raft" | "wait", "group") | ("partition" | "explain" | "storage", "partition") => {
+        ("raft" | "wait" | "events", "group") | ("partition" | "explain", "partition") => {
             Some(ArgKind::Partition)
         }
-        ("node" | "explain" | "top", "node")
-        | ("rebalance", "drain" | "fill")
-        | ("partition", "on") => Some(ArgKind::Node),
-        ("rebalance" | "explain" | "wait", "operation") => Some(ArgKind::Operation),
+        ("node" | "explain" | "top" | "rebalance" | "partition", "node") | ("raft", "to_node") => {
+            Some(ArgKind::Node)
+        }
+        ("rebalance" | "wait", "operation") => Some(ArgKind::Operation),
         (_, "principal" | "principals")
         | ("user" | "quota" | "top", "user")
         | ("acl", "allow" | "deny") => Some(ArgKind::User),

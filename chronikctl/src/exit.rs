@@ -17,6 +17,8 @@ pub(crate) enum Verdict {
     No,
     /// The action is not allowed now.
     Blocked,
+    /// The backup is usable, but lacks partitions that were unavailable.
+    Partial,
     /// A signal has ended the command early.
     Interrupted,
     /// An exit code for monitoring systems: 0 ok, 1 warning, 2 critical, 3 unknown.
@@ -63,6 +65,7 @@ pub(crate) const EXITS: &[(u8, &str)] = &[
         "blocked by a safety check or by the context's protection",
     ),
     (12, "stale: the cluster no longer has the expected state"),
+    (13, "partial: the backup lacks unavailable partitions"),
     (130, "interrupted"),
 ];
 
@@ -77,6 +80,7 @@ impl Verdict {
             Verdict::SomeFailed => 1,
             Verdict::No => 10,
             Verdict::Blocked => BLOCKED,
+            Verdict::Partial => 13,
             Verdict::Interrupted => INTERRUPTED,
             Verdict::Monitor(code) => code,
         }

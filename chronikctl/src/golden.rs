@@ -251,7 +251,7 @@ OPERATION  PARTITION  FROM   TO     ADDING  COPIED            WAITING FOR
 }
 
 #[test]
-fn plan_verification_and_diff() {
+fn plan_verification() {
     let wanted = |group: &str, to: &[u64]| Reassignment {
         group: group.to_owned(),
         from: vec![1, 2, 3],
@@ -296,41 +296,6 @@ a/0        done     1,2,3  4,2,3  4,2,3    matches the plan
 a/1        pending  1,2,3  1,4,3  1,2,3    not started
 ";
     assert_eq!(printed(&verified), expected);
-
-    let diff = rebalance::diff::render(&plan, &found, Some(&plan));
-    assert_eq!(diff.verdict, Verdict::No);
-    let expected = "\
-the plan is stale: 1 difference
-
-PARTITION  KIND   FROM   TO     CURRENT  DETAIL
-a/0        moved  1,2,3  4,2,3  4,2,3    matches the plan
-";
-    assert_eq!(printed(&diff), expected);
-    let untouched = Verification {
-        reassignments: plan
-            .reassignments
-            .iter()
-            .map(|reassignment| check(reassignment, &reassignment.from, "pending", "not started"))
-            .collect(),
-        ..found
-    };
-    let same = rebalance::diff::render(&plan, &untouched, Some(&plan));
-    assert_eq!(same.verdict, Verdict::Yes);
-    assert_eq!(printed(&same), "the plan is applicable and up to date\n");
-    let fresh = PlacementPlan {
-        reassignments: vec![wanted("a/0", &[5, 2, 3]), wanted("a/2", &[1, 2, 4])],
-        ..plan.clone()
-    };
-    let other = rebalance::diff::render(&plan, &untouched, Some(&fresh));
-    let expected = "\
-the plan is applicable, but a fresh plan would differ: 3 differences
-
-PARTITION  KIND         FROM   TO     CURRENT  DETAIL
-a/0        different    1,2,3  4,2,3  1,2,3    a fresh plan would reassign it to 5,2,3
-a/1        unnecessary  1,2,3  1,4,3  1,2,3    a fresh plan would not reassign it
-a/2        missing                    1,2,3    a fresh plan would reassign it to 1,2,4
-";
-    assert_eq!(printed(&other), expected);
 }
 
 #[test]

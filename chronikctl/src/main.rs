@@ -69,7 +69,7 @@ fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
     let session = Session::new(settings);
     let outcome = runtime.block_on(async {
         if let Some(every) = session.settings.watch {
-            return watch::run(&session, &cli.command, every).await;
+            return watch::run(&session, cli, every).await;
         }
         match cli::run(&session, &cli.command).await? {
             CommandOutput::Report(report) => {
@@ -88,8 +88,8 @@ fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
 }
 
 fn fail(cli: &Cli, printer: &Printer, failure: &Failure) -> ExitCode {
-    if let Command::Check(args) = &cli.command {
-        return ExitCode::from(check::report_failure(&args.printer(printer), failure));
+    if let Command::Check(_) = &cli.command {
+        return ExitCode::from(check::report_failure(printer, failure));
     }
     printer.failure(failure);
     ExitCode::from(failure.code())

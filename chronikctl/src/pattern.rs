@@ -1,32 +1,19 @@
 //! A pattern of names: it says which topics, ACLs and quotas belong to a file, and which topics have a format.
 
 use chronik_admin::v1::{Acl, Quota};
-use regex_lite::Regex;
+use chronik_analysis::pattern;
 
 /// A name in which `*` stands for any text. A dot is only a dot, so `shop.*` does not match `shopping`.
 #[derive(Clone, Debug)]
 pub(crate) struct Pattern {
     text: String,
-    regex: Regex,
 }
 
 impl Pattern {
     pub(crate) fn parse(text: &str) -> Result<Pattern, String> {
-        let is_valid = text
-            .chars()
-            .all(|letter| letter.is_ascii_alphanumeric() || "._-*".contains(letter));
-        if !is_valid || text.is_empty() || text.starts_with(".*") {
-            return Err(format!(
-                "{text:?} is not a pattern; write a name in which * stands for any text, such as shop.* or * alone"
-            ));
-        }
-
-        let expression = text.replace('.', r"\.").replace('*', ".*");
-        let regex =
-            Regex::new(&format!("(?s)^{expression}$")).map_err(|error| error.to_string())?;
+        pattern::check(text).map_err(|error| error.to_string())?;
         Ok(Pattern {
             text: text.to_owned(),
-            regex,
         })
     }
 
@@ -45,7 +32,7 @@ impl Pattern {
     }
 
     pub(crate) fn matches(&self, name: &str) -> bool {
-        self.regex.is_match(name)
+        pattern::matches(&self.text, name)
     }
 
     /// An ACL belongs to the pattern only if every name that it applies to does.

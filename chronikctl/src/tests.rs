@@ -219,7 +219,7 @@ fn only_a_seek_takes_a_relative_number() {
         "topic set-replication-factor orders --replicas +1",
         "topic trim orders --before +1",
         "consume orders --from +1",
-        "consume orders --partitions 0,+1",
+        "consume orders --partition 0,+1",
         "explain node +1",
     ] {
         let error = parse(line).unwrap_err();

@@ -110,8 +110,30 @@ fn explain_rpk_syntax(error: &clap::Error, path: &[String], words: &[String]) ->
             "`group seek` moves committed offsets",
             "chronikctl group seek --help",
         ),
+        ("group", "lag") | ("top", "groups") => (
+            "`group list` shows the lag and the rates of consumer groups",
+            "chronikctl group list --sort lag",
+        ),
+        ("group", "offset-delete" | "delete-offsets") => (
+            "`group delete --topic` deletes a group's offsets in one topic",
+            "chronikctl group delete --help",
+        ),
         ("cluster", "quotas") => ("quota is a top-level command", "chronikctl quota --help"),
-        ("cluster", "info" | "metadata") => (
+        ("cluster", "health") => ("health is a top-level command", "chronikctl health"),
+        ("top", "topics" | "topic") => (
+            "`topic list` shows the traffic of each topic",
+            "chronikctl topic list --sort rate",
+        ),
+        ("node maintenance", "status") => (
+            "`node list` shows which nodes are in maintenance",
+            "chronikctl node list",
+        ),
+        ("consume" | "produce" | "top keys" | "topic trim" | "group seek", "-p") => (
+            "--partition chooses a partition",
+            "chronikctl consume TOPIC --partition 0",
+        ),
+        ("apply" | "diff", "-f" | "--file") => ("the file needs no flag", "chronikctl diff FILE"),
+        ("cluster", "info" | "metadata" | "status") => (
             "`status` shows the cluster and its nodes",
             "chronikctl status",
         ),
@@ -184,8 +206,7 @@ fn parse_leniently(mut words: impl Iterator<Item = String>) -> PartialCommand {
             };
             let is_apart = value.is_none() && !flag.is_require_equals_set();
             let value = if is_apart { words.next() } else { value };
-            let is_format = ["output", "format"].contains(&flag.get_id().as_str());
-            if is_format
+            if flag.get_id() == "output"
                 && let Some(name) = value
                 && let Ok(format) = Format::from_str(&name, true)
             {
@@ -273,10 +294,10 @@ mod tests {
         }
 
         assert_eq!(
-            read("check raft --colour -f json"),
+            read("check raft --colour -o json"),
             ("check".to_owned(), json)
         );
-        assert_eq!(read("check raft -f nagios").1, None);
+        assert_eq!(read("consume a --format json").1, None);
         assert_eq!(read("status -- -o json").1, None);
         assert_eq!(read("topics lst -o xml"), ("topic".to_owned(), None));
         assert_eq!(read("chek check raft"), (String::new(), None));
@@ -304,6 +325,11 @@ mod tests {
             ("consume a -o end", "--from"),
             ("consume a -o :end", "stops at the end"),
             ("cluster info", "chronikctl status"),
+            ("cluster health", "chronikctl health"),
+            ("top topics", "topic list --sort rate"),
+            ("node maintenance status", "node list"),
+            ("consume a -p 1", "--partition"),
+            ("apply -f a.toml", "needs no flag"),
             ("quota alter", "quota set"),
             ("consume a -o 17", "--from"),
             ("consume a -o @1764331200000", "--from"),
@@ -349,7 +375,7 @@ mod tests {
         );
 
         let (message, hint) = failure_of("chronikctl raft step-down");
-        let expected = "the following required arguments were not provided: --group <RAFT_GROUP>";
+        let expected = "the following required arguments were not provided: <RAFT_GROUP>";
         let help = "chronikctl raft step-down --help";
         assert_eq!((message.as_str(), hint.as_str()), (expected, help));
         assert_eq!(failure_of("chronikctl raft").0, "a command is missing");

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::cli::{self, Command};
+use crate::cli::{self, Cli};
 use crate::commands::CommandOutput;
+use crate::commands::catalog::{self, Printing};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Format, Printer, Tone, escape, note, print};
 use crate::session::Session;
@@ -17,10 +18,10 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 /// Repeats the command until the reader closes the pipe. A failure is shown and the command is retried.
 pub(crate) async fn run(
     session: &Session,
-    command: &Command,
+    typed: &Cli,
     every: Duration,
 ) -> Result<Verdict, Failure> {
-    if !cli::is_read(command) {
+    if catalog::entry(&typed.path).is_none_or(|entry| entry.printing != Printing::Repeatable) {
         return Err(Failure::usage(
             "--watch works only with read-only commands that print one result",
         ));
@@ -38,7 +39,7 @@ pub(crate) async fn run(
 
     loop {
         ticks.tick().await;
-        let text = match cli::run(session, command).await {
+        let text = match cli::run(session, &typed.command).await {
             Ok(CommandOutput::Report(report)) => printer.render(&report)?,
             Ok(CommandOutput::Printed(verdict)) => return Ok(verdict),
             Err(failure) if failure.error.retryable => render_failure(printer, &failure, is_screen),

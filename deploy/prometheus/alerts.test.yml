@@ -293,13 +293,16 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", severity="warning"}', value: 1 }
 
-  # The group of a changes its coordinator meanwhile; the group of the same name in b keeps up.
+  # The group of a changes its coordinator meanwhile; the group of the same name in b keeps up. That in c keeps up with a
+  # mirrored topic, whose records have old timestamps.
   - name: ChronikConsumerLag
     interval: 15s
     input_series:
       - { series: 'chronik_consumer_lag_seconds{cluster="a", instance="a1", group="billing", topic="orders"}', values: 400+0x9 stale }
       - { series: 'chronik_consumer_lag_seconds{cluster="a", instance="a2", group="billing", topic="orders"}', values: _x10 400+0x30 }
       - { series: 'chronik_consumer_lag_seconds{cluster="b", instance="b1", group="billing", topic="orders"}', values: 290+0x40 }
+      - { series: 'chronik_consumer_lag_seconds{cluster="c", instance="c1", group="billing", topic="orders"}', values: 86400+0x40 }
+      - { series: 'chronik_consumer_status{cluster="c", instance="c1", group="billing", status="OK"}', values: 1+0x40 }
     promql_expr_test:
       - expr: &ConsumerLag sum without (alertname, alertstate) (ALERTS{alertname="ChronikConsumerLag", alertstate="firing"})
         eval_time: 4m
@@ -470,6 +473,22 @@ tests:
         exp_samples:
           - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
 
+  - name: ChronikErasureOverdue
+    interval: 15s
+    input_series:
+      - { series: 'chronik_wal_oldest_deletion_age_seconds{cluster="a", instance="a1"}', values: 4000+0x40 }
+      - { series: 'chronik_wal_erasure_deadline_seconds{cluster="a", instance="a1"}', values: 3600+0x40 }
+      - { series: 'chronik_wal_oldest_deletion_age_seconds{cluster="b", instance="b1"}', values: 3000+0x40 }
+      - { series: 'chronik_wal_erasure_deadline_seconds{cluster="b", instance="b1"}', values: 3600+0x40 }
+    promql_expr_test:
+      - expr: &ErasureOverdue sum without (alertname, alertstate) (ALERTS{alertname="ChronikErasureOverdue", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *ErasureOverdue
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{cluster="a", instance="a1", severity="warning"}', value: 1 }
+
   # The backlog of a1 grows, that of b1 shrinks, and c1 has a short peak; d1 is still starting.
   - name: ChronikWalBacklog
     interval: 15s
@@ -589,6 +608,20 @@ tests:
         eval_time: 4m
         exp_samples: []
       - expr: *BackupOverdue
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{cluster="a", severity="warning"}', value: 1 }
+
+  - name: ChronikBackupPartial
+    interval: 15s
+    input_series:
+      - { series: 'chronik_backup_missed_partitions{cluster="a", instance="a1"}', values: 1+0x40 }
+      - { series: 'chronik_backup_missed_partitions{cluster="b", instance="b1"}', values: 0+0x40 }
+    promql_expr_test:
+      - expr: &BackupPartial sum without (alertname, alertstate) (ALERTS{alertname="ChronikBackupPartial", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *BackupPartial
         eval_time: 7m
         exp_samples:
           - { labels: '{cluster="a", severity="warning"}', value: 1 }

@@ -212,7 +212,9 @@ groups:
           runbook: docs/runbooks/high-latency.md
 
       - alert: ChronikConsumerLag
-        expr: max by (cluster, group, topic) (chronik_consumer_lag_seconds) > 300
+        expr: |
+          max by (cluster, group, topic) (chronik_consumer_lag_seconds) > 300
+          unless on (cluster, group) chronik_consumer_status{status=~"OK|IDLE|NO_COMMITS"}
         for: 5m
         labels:
           severity: warning
@@ -382,6 +384,18 @@ groups:
             files fast enough, and producers may be slowed. Run `chronikctl storage status`.
           runbook: docs/monitoring.md#wal-backlog
 
+      - alert: ChronikErasureOverdue
+        expr: max by (cluster, instance) (chronik_wal_oldest_deletion_age_seconds > chronik_wal_erasure_deadline_seconds)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has not erased deleted records in time
+          description: >-
+            Records that were deleted {{ $value | humanizeDuration }} ago may still be in the files of {{ $labels.instance }}.
+            Run `chronikctl storage status`.
+          runbook: docs/storage.md#deleted-records-in-the-files
+
       - alert: ChronikSnapshotOld
         # Three times the default `raft.snapshot_interval`.
         expr: |
@@ -460,6 +474,18 @@ groups:
             The bucket has no backup of {{ $labels.cluster }} from the last two intervals of `backup.every`. Run
             `chronikctl backup status`.
           runbook: docs/backup.md#when-a-backup-is-overdue
+
+      - alert: ChronikBackupPartial
+        expr: max by (cluster) (chronik_backup_missed_partitions) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The latest backup lacks unavailable partitions
+          description: >-
+            Some partitions of {{ $labels.cluster }} were unavailable during its latest backup. Run
+            `chronikctl backup status`.
+          runbook: docs/backup.md#when-a-backup-is-partial
 
       - alert: ChronikRetentionPaused
         expr: max by (cluster) (chronik_tier_retention_paused_topics) > 0

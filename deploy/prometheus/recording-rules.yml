@@ -18,7 +18,7 @@ groups:
       # It is 0 only if every group could be measured. Otherwise, and without a known problem, it is absent.
       - record: cluster:chronik_consumer_problems:count
         expr: |
-          count by (cluster) (max by (cluster, group) (chronik_consumer_status{status=~"DATA_LOST|AT_RISK|REBALANCING|STALLED|SLOW|SKEWED"}))
+          count by (cluster) (max by (cluster, group) (chronik_consumer_status{status=~"DATA_LOST|AT_RISK|STALLED|SLOW|SKEWED"}))
           or max by (cluster) (chronik_consumer_lag_incomplete + chronik_consumer_unwatched_groups) + cluster:chronik_offline_partitions:median == 0
 
       - record: cluster:chronik_kafka_requests:rate2m

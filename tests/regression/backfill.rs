@@ -4,17 +4,17 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chronik_local::wait;
+use chronik_local::{ChronikOptions, wait};
 
 use crate::support::cluster::finish;
-use crate::support::ctl::{Three, create_on};
+use crate::support::ctl::{ALL, Three, create_on};
 use crate::support::kcat::{kcat, kcat_produce};
 use crate::support::reassignment::{await_settled, reassign_of};
 use crate::support::records::await_expected_records;
 use crate::support::recovery::{await_output, produce};
 use crate::support::tiered::{EARLIEST_LOCAL, LATEST_TIERED, TOPIC, list_objects, try_list_offset};
 use crate::support::transactional_producer::Producer;
-use crate::support::{counter, test_dir, tolerant_options};
+use crate::support::{TestDir, chaos_server, counter, server, test_dir};
 
 const BOUND: Duration = Duration::from_secs(120);
 const LATEST: i64 = -1;
@@ -23,6 +23,7 @@ const EARLIEST: i64 = -2;
 const PAGED_RECORDS: usize = 40;
 const SWITCH_OFF: &str = "remote.storage.enable=false remote.log.delete.on.disable=true";
 const LOST_OBJECT: &str = "no reachable replica has its records";
+const FROM_PEERS: &str = "chronik_tier_backfilled_from_peers_bytes_total";
 const RECOVER: &str = "partition recover orders/0 --accept-data-loss --yes";
 
 #[test]
@@ -35,12 +36,138 @@ fn a_replaced_disk_gets_its_older_records_and_keeps_them_without_the_bucket() {
     three.cluster.node_mut(1).start().unwrap();
     await_local_start_on_node_1(&three, 0);
     assert!(counter(three.cluster.node(1), "chronik_tier_backfilled_bytes_total") > 0);
+    assert_eq!(counter(three.cluster.node(1), FROM_PEERS), 0);
 
     three.cluster.node_mut(1).stop().unwrap();
-    fs::rename(bucket_of(&three), three.dir.path().join("unmounted")).unwrap();
+    unmount_bucket(&three);
     three.cluster.node_mut(1).start().unwrap();
     await_local_start_on_node_1(&three, 0);
     assert_records_eq!(read(&three), records);
+}
+
+#[test]
+fn a_replaced_disk_gets_restored_records_from_its_peers() {
+    let mut three = start_with_topic(server_options, &ALL);
+    for batch in ["a:1\nb:2\n", "c:3\n"] {
+        kcat_produce(&three.cluster.bootstrap(), TOPIC, "none", batch);
+    }
+    restore_and_unmount_bucket(&three);
+
+    replace_disk(&mut three, 1);
+    await_local_start_on_node_1(&three, 0);
+    assert_records_eq!(read(&three), ["1", "2", "3"]);
+    assert!(counter(three.cluster.node(1), FROM_PEERS) > 0);
+}
+
+#[test]
+#[ignore = "full: replaces three disks"]
+fn a_restored_compacted_topic_outlasts_all_disks_without_the_bucket() {
+    let mut three = start_with_topic(server_options, &ALL);
+    set_config(&three, "cleanup.policy=compact max.compaction.lag.ms=100");
+    for batch in ["a:old\n", "b:kept\n", "a:older\n", "a:new\n"] {
+        kcat_produce(&three.cluster.bootstrap(), TOPIC, "none", batch);
+    }
+    await_expected_records("the compaction", BOUND, || {
+        Some(read(&three) == ["kept", "new"])
+    });
+    restore_and_unmount_bucket(&three);
+
+    for id in ALL {
+        replace_disk(&mut three, id);
+    }
+    assert_records_eq!(read(&three), ["kept", "new"]);
+}
+
+#[test]
+#[ignore = "full: copies 40 objects one by one"]
+fn a_replaced_disk_gets_the_records_of_a_page_from_its_peers() {
+    let mut three = start_tiered(&ALL);
+    let records = write_and_upload(&three, PAGED_RECORDS);
+    unmount_bucket(&three);
+
+    replace_disk(&mut three, 1);
+    three.cluster.node_mut(1).stop().unwrap();
+    three.cluster.node_mut(1).start().unwrap();
+    await_local_start_on_node_1(&three, 0);
+    assert_records_eq!(read(&three), records);
+}
+
+#[test]
+#[ignore = "full: builds a second server"]
+fn a_replica_without_its_restored_records_is_not_caught_up_and_does_not_lead() {
+    let mut three = start_with_topic(options_without_peer_copies, &ALL);
+    kcat_produce(&three.cluster.bootstrap(), TOPIC, "none", "a:1\nb:2\n");
+    restore_and_unmount_bucket(&three);
+
+    // The preferred leader would otherwise win the election below.
+    three.cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
+    let replaced = three.cluster.await_leader(1, TOPIC, 0, &ALL).unwrap();
+    let node = three.cluster.node_mut(replaced);
+    node.kill().unwrap();
+    node.wipe().unwrap();
+    node.spawn().unwrap();
+    node.await_listening().unwrap();
+    wait::until("the reason why the node is not ready", BOUND, || {
+        let (is_ready, text) = three.cluster.node(replaced).readiness()?;
+        assert!(!is_ready, "{text}");
+        text.contains("lacks older records").then_some(())
+    })
+    .unwrap();
+
+    let waited = three.run(&["wait", "caught-up", "orders/0", "--within", "1s"]);
+    assert_ne!(waited.code, 0, "{waited:?}");
+    assert!(waited.stdout.contains("REPLICAS_INCOMPLETE"), "{waited:?}");
+
+    let mut others = ALL.to_vec();
+    others.retain(|id| *id != replaced);
+    let leader = three
+        .cluster
+        .await_leader(others[0], TOPIC, 0, &others)
+        .unwrap();
+    let check = ["node", "restart-check", &leader.to_string(), "-o", "json"];
+    await_output(&three, &check, "still lacks older records");
+    run_until_accepted(&three, &format!("node restart-check {replaced}"));
+
+    let transfer = format!("raft step-down orders/0 --to-node {replaced} --dry-run");
+    wait::until("a refused transfer", BOUND, || {
+        let refused = three.run(&Vec::from_iter(transfer.split(' ')));
+        refused.stderr.contains("TARGET_INCOMPLETE").then_some(())
+    })
+    .unwrap();
+
+    three.cluster.node_mut(leader).kill().unwrap();
+    others.retain(|id| *id != leader);
+    three
+        .cluster
+        .await_leader(others[0], TOPIC, 0, &others)
+        .unwrap();
+    three.cluster.node_mut(leader).start().unwrap();
+    assert_records_eq!(read(&three), ["1", "2"]);
+
+    fs::rename(three.dir.path().join("unmounted"), bucket_of(&three)).unwrap();
+    three.cluster.await_ready(&ALL).unwrap();
+    run_until_accepted(&three, "wait caught-up");
+    three.cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
+}
+
+#[test]
+fn nodes_can_be_restarted_while_only_the_unmounted_bucket_has_the_records() {
+    let mut three = start_tiered(&ALL);
+    let end = write_and_upload(&three, 2).len() as i64;
+    set_config(&three, "local.retention.ms=1");
+    for id in ALL {
+        let is_trimmed =
+            || (list_offset_as_leader(&three, id, EARLIEST_LOCAL)? == end).then_some(());
+        wait::until("the local trim", BOUND, is_trimmed).unwrap();
+    }
+    unmount_bucket(&three);
+    set_config(&three, "local.retention.ms=-2");
+
+    three.cluster.node_mut(3).stop().unwrap();
+    three.cluster.node_mut(3).start().unwrap();
+    run_until_accepted(&three, "node restart-check 1");
+    let waited = three.run(&["wait", "caught-up", "orders/0", "--within", "1s"]);
+    assert!(waited.stdout.contains("REPLICAS_INCOMPLETE"), "{waited:?}");
 }
 
 #[test]
@@ -104,8 +231,21 @@ fn switching_tiering_off_deletes_what_no_replica_has_and_only_once() {
 }
 
 #[test]
-fn a_move_keeps_the_only_replica_while_the_bucket_is_empty() {
+fn a_move_takes_the_records_from_the_leaving_replica_while_the_bucket_is_empty() {
     let three = start_tiered(&[1]);
+    let records = write_and_upload(&three, 3);
+    empty_bucket(&three);
+
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[2]);
+    await_settled(&three.cluster, 1);
+    await_offset(&three, EARLIEST_LOCAL, 0);
+    assert_records_eq!(read(&three), records);
+}
+
+#[test]
+#[ignore = "full: builds a second server"]
+fn a_move_keeps_the_only_replica_until_the_new_one_has_its_records() {
+    let three = start_tiered_without_peer_copies(&[1]);
     let records = write_and_upload(&three, 3);
     empty_bucket(&three);
 
@@ -144,8 +284,9 @@ fn a_move_does_not_wait_for_records_that_no_replica_has() {
 }
 
 #[test]
+#[ignore = "full: builds a second server"]
 fn a_lower_replication_factor_waits_for_the_replica_that_remains() {
-    let three = start_tiered(&[1]);
+    let three = start_tiered_without_peer_copies(&[1]);
     let records = write_and_upload(&three, 3);
     empty_bucket(&three);
     reassign_of(&three.cluster, TOPIC, 1, &[0], &[1, 2, 3]);
@@ -163,11 +304,11 @@ fn a_lower_replication_factor_waits_for_the_replica_that_remains() {
 #[test]
 #[ignore = "full: four nodes"]
 fn a_move_does_not_wait_for_a_dead_replica() {
-    let mut three = start_tiered(&[1, 2, 3]);
+    let mut three = start_tiered_without_peer_copies(&[1, 2, 3]);
     three.cluster.spawn(&[4]).unwrap();
     three.cluster.await_ready(&[4]).unwrap();
     let records = write_and_upload(&three, 3);
-    fs::rename(bucket_of(&three), three.dir.path().join("unmounted")).unwrap();
+    unmount_bucket(&three);
     reassign_of(&three.cluster, TOPIC, 1, &[0], &[1, 2, 4]);
     await_held_move(&three);
 
@@ -178,6 +319,7 @@ fn a_move_does_not_wait_for_a_dead_replica() {
 }
 
 #[test]
+#[ignore = "full: builds a second server"]
 fn missing_objects_are_uploaded_again_from_a_follower() {
     assert_objects_come_back(3, remove_unless_page);
 }
@@ -273,7 +415,7 @@ fn a_recovery_waits_for_the_bucket_until_the_operator_gives_it_up() {
     let mut three = start_tiered(&[3]);
     write_and_upload(&three, 2);
     three.cluster.node_mut(3).kill().unwrap();
-    fs::rename(bucket_of(&three), three.dir.path().join("unmounted")).unwrap();
+    unmount_bucket(&three);
 
     let recover: Vec<&str> = RECOVER.split(' ').chain(["--within=2s"]).collect();
     await_output(&three, &recover, "NOT VERIFIED");
@@ -293,8 +435,9 @@ fn a_follower_has_missing_objects_uploaded_and_repairs_its_backfilled_files() {
         .into_iter()
         .for_each(remove_unless_page);
     three.cluster.node_mut(1).start().unwrap();
-    wait::until("a download", BOUND, || {
-        (counter(three.cluster.node(1), "chronik_tier_backfilled_bytes_total") > 0).then_some(())
+    wait::until("an upload", BOUND, || {
+        let uploads = ALL.map(|id| counter(three.cluster.node(id), "chronik_tier_reuploads_total"));
+        (uploads != [0; 3]).then_some(())
     })
     .unwrap();
     await_local_start_on_node_1(&three, 0);
@@ -325,7 +468,7 @@ fn remove_unless_page(path: PathBuf) {
 }
 
 fn assert_objects_come_back(count: usize, damage: impl Fn(PathBuf)) {
-    let mut three = start_tiered(&[1, 2, 3]);
+    let mut three = start_tiered_without_peer_copies(&[1, 2, 3]);
     let records = write_and_upload(&three, count);
     leave_records_only_on_stopped_node_3(&mut three);
 
@@ -350,9 +493,28 @@ fn assert_objects_come_back(count: usize, damage: impl Fn(PathBuf)) {
 }
 
 fn start_tiered(replicas: &[usize]) -> Three {
+    enable_tiering(start_with_topic(server_options, replicas))
+}
+
+fn start_tiered_without_peer_copies(replicas: &[usize]) -> Three {
+    enable_tiering(start_with_topic(options_without_peer_copies, replicas))
+}
+
+fn server_options(dir: &TestDir) -> ChronikOptions {
+    ChronikOptions::new(server(), dir.path())
+}
+
+/// A fail point leaves the bucket as the only source of a backfill, so a replica stays incomplete without it.
+fn options_without_peer_copies(dir: &TestDir) -> ChronikOptions {
+    ChronikOptions::new(chaos_server(), dir.path()).with("chaos.delay_repairs", "1")
+}
+
+fn start_with_topic(options: fn(&TestDir) -> ChronikOptions, replicas: &[usize]) -> Three {
     let dir = test_dir();
     let url = format!("file://{}", dir.path().join("bucket").display());
-    let cluster = tolerant_options(&dir)
+    let cluster = options(&dir)
+        .with("peer.failure_timeout", "5s")
+        .with("raft.election_ticks", "20")
         .with("object_store.url", &url)
         .with("topic.raise_replication_factor", "false")
         .with("compaction.check_interval", "200ms")
@@ -362,9 +524,45 @@ fn start_tiered(replicas: &[usize]) -> Three {
         .cluster_with_joiners(3, 2);
     let three = Three::of(cluster.unwrap(), dir);
     create_on(&three, TOPIC, replicas);
+    three
+}
+
+fn enable_tiering(three: Three) -> Three {
     // The timestamps of most test records are 0.
     set_config(&three, "remote.storage.enable=true retention.ms=-1");
     three
+}
+
+/// Deletes the topic, restores it from a backup, and takes the bucket away once every replica has its records.
+fn restore_and_unmount_bucket(three: &Three) {
+    let backup = three.data(&["backup", "create", "--yes", "-o", "json"]);
+    let address = backup["address"].as_str().unwrap();
+    three.data(&[
+        "topic",
+        "delete",
+        TOPIC,
+        "--checks=warn",
+        "--yes",
+        "-o",
+        "json",
+    ]);
+    three.data(&[
+        "backup", "restore", address, "--topic", TOPIC, "--yes", "-o", "json",
+    ]);
+    run_until_accepted(three, "wait caught-up");
+    unmount_bucket(three);
+}
+
+fn replace_disk(three: &mut Three, id: usize) {
+    let node = three.cluster.node_mut(id);
+    node.kill().unwrap();
+    node.wipe().unwrap();
+    node.start().unwrap();
+    run_until_accepted(three, "wait caught-up");
+}
+
+fn unmount_bucket(three: &Three) {
+    fs::rename(bucket_of(three), three.dir.path().join("unmounted")).unwrap();
 }
 
 fn bucket_of(three: &Three) -> PathBuf {
@@ -415,7 +613,7 @@ fn await_local_start_on_node_1(three: &Three, expected: i64) {
 fn list_offset_as_leader(three: &Three, id: usize, timestamp: i64) -> Option<i64> {
     let offset = try_list_offset(three.cluster.node(id), timestamp).ok();
     if offset.is_none() {
-        let transfer = format!("raft transfer -g orders/0 --to {id} --yes --checks warn");
+        let transfer = format!("raft step-down orders/0 --to-node {id} --yes");
         three.run(&Vec::from_iter(transfer.split(' ')));
     }
     offset
@@ -477,7 +675,7 @@ fn read(three: &Three) -> Vec<String> {
 fn set_config(three: &Three, settings: &str) {
     run_until_accepted(
         three,
-        &format!("config set --topic=orders {settings} --yes --checks warn"),
+        &format!("config set --topic=orders {settings} --yes --accept-data-loss"),
     );
 }
 

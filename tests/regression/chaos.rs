@@ -194,6 +194,21 @@ fn power_cuts_lose_no_acknowledged_record() {
 
 #[test]
 #[ignore = "full: chaos scenario"]
+fn power_cuts_during_an_erasure_lose_no_acknowledged_record() {
+    if !can_inject_disk_faults() {
+        return;
+    }
+
+    let dir = test_dir();
+    let runs = dir.path().join("runs");
+    let mut tool = Command::new(chaos());
+    tool.args(["run", "erasure-power-loss", "--server"]);
+    tool.arg(chaos_server()).arg("--out").arg(&runs);
+    assert_passed(&tool.output().unwrap(), &runs);
+}
+
+#[test]
+#[ignore = "full: chaos scenario"]
 fn wiping_each_node_at_readiness_loses_no_acknowledged_record() {
     passes(&["run", "wipe-at-readiness", "--duration", "8s"]);
 }

@@ -66,6 +66,7 @@ fn records_in_cold_files_are_read_searched_and_deleted() {
         "--topic=expiring",
         "retention.ms=1",
         "--yes",
+        "--accept-data-loss",
     ];
     run_ctl(&broker, &retention);
     delete_topic(&broker, "doomed");

@@ -86,11 +86,7 @@ fn serves_all_but_the_victim(damage: impl Fn(&Node)) {
     );
     assert_eq!(offset_at(&node, timestamp(VICTIM)), Err(STORAGE_ERROR));
 
-    let stale = chronikctl(
-        &node,
-        &dir,
-        &["consume", TOPIC, "--from-node", "1", "--stale"],
-    );
+    let stale = chronikctl(&node, &dir, &["consume", TOPIC, "--node", "1", "--stale"]);
     assert_eq!(
         (stale.code, stale.stdout.lines().count() as i64),
         (1, VICTIM),
@@ -110,7 +106,7 @@ fn serves_all_but_the_victim(damage: impl Fn(&Node)) {
         &["topic", "delete", TOPIC, "--checks=warn", "--yes"],
     );
     assert_eq!(deleted.code, 0, "{deleted:?}");
-    let health = chronikctl(&node, &dir, &["health", "--wait=1m"]);
+    let health = chronikctl(&node, &dir, &["wait", "healthy", "--within=1m"]);
     assert_eq!(health.code, 0, "{health:?}");
     node.stop().unwrap();
 }
@@ -383,7 +379,7 @@ fn three_replicas(options: ChronikOptions) -> (Cluster, usize) {
 
 fn lead_on(cluster: &Cluster, dir: &TestDir, id: usize) {
     let node = cluster.node(id);
-    let health = chronikctl(node, dir, &["health", "--wait=1m"]);
+    let health = chronikctl(node, dir, &["wait", "healthy", "--within=1m"]);
     assert_eq!(health.code, 0, "{health:?}");
     // The transfer is rejected if the node has already become the leader.
     transfer(node, dir, id);
@@ -400,7 +396,7 @@ fn transfer(node: &Node, dir: &TestDir, to: usize) -> Ended {
     chronikctl(
         node,
         dir,
-        &["raft", "transfer", "--group", &group, "--to", &to, "--yes"],
+        &["raft", "step-down", &group, "--to-node", &to, "--yes"],
     )
 }
 

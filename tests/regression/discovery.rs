@@ -233,8 +233,8 @@ fn a_node_that_was_down_finds_a_metadata_leader_that_joined_meanwhile() {
     let load = start_load(&cluster, "orders");
     cluster.node_mut(3).stop().unwrap();
     cluster.node_mut(4).start().unwrap();
-    let promote = "raft member promote 4 -g meta --yes --checks warn";
-    let transfer = "raft transfer -g meta --to 4 --yes --checks warn";
+    let promote = "raft member add meta 4 --yes --checks warn";
+    let transfer = "raft step-down meta --to-node 4 --yes";
     wait::until("node 4 to lead the metadata log", BOUND, || {
         for command in [promote, transfer] {
             let ended = chronikctl(&dir, &cluster, 4, &Vec::from_iter(command.split(' ')));

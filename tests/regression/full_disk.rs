@@ -220,7 +220,15 @@ impl Nodes {
 
     fn retain_bytes(&self, topic: &str, bytes: u64) {
         let setting = format!("retention.bytes={bytes}");
-        self.ctl(&["config", "set", "--topic", topic, &setting, "--yes"]);
+        self.ctl(&[
+            "config",
+            "set",
+            "--topic",
+            topic,
+            &setting,
+            "--yes",
+            "--accept-data-loss",
+        ]);
     }
 
     /// Runs `chronikctl` once the metadata group has a leader.

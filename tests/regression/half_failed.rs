@@ -281,7 +281,7 @@ fn await_not_ready(node: &Node, reason: &str) {
 fn await_recovery(mut three: Three) {
     three.cluster.await_ready(&ALL).unwrap();
     assert_eq!(liveness(three.cluster.node(3)), Some(200));
-    let health = three.run(&["health", "--wait=1m", "--ignore", "DISK_FULL"]);
+    let health = three.run(&["wait", "healthy", "--within=1m", "--ignore", "DISK_FULL"]);
     assert_eq!(health.code, 0, "{health:?}");
     three.finish();
 }

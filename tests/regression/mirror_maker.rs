@@ -82,7 +82,7 @@ fn mirror_maker_copies_a_compacted_lz4_topic_with_its_configs_and_the_copy_survi
 
     ctl::add_source(&dir, &kafka.bootstrap());
     let mut verify = ctl::command(&dir);
-    verify.args(["migrate", "verify", "--from", "old", "--prefix", "kafka."]);
+    verify.args(["migrate", "verify", "old", "--prefix", "kafka."]);
     verify.args(["--server", &chronik.bootstrap(), "--timeout", "30s"]);
     let verified = ctl::run(&mut verify, &dir);
     assert_eq!(verified.code, 0, "{verified:?}");

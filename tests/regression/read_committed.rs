@@ -404,7 +404,18 @@ fn await_metric(node: &Node, series: &'static str, value: u64) {
 }
 
 fn set_config(node: &Node, setting: &str) {
-    run_ctl(node, &["config", "set", "--topic", TOPIC, setting, "--yes"]);
+    run_ctl(
+        node,
+        &[
+            "config",
+            "set",
+            "--topic",
+            TOPIC,
+            setting,
+            "--yes",
+            "--accept-data-loss",
+        ],
+    );
 }
 
 fn create_tiered_topic(node: &Node) {

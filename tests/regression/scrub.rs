@@ -22,11 +22,11 @@ fn a_requested_scrub_finds_unread_damage_and_it_is_repaired() {
     cluster.node_mut(2).start().unwrap();
     let asked = cluster.node(1);
     let damaged = cluster.node(2);
-    run(asked, &dir, "health --wait=1m", 0);
+    run(asked, &dir, "wait healthy --within 1m", 0);
     assert_eq!(counter(damaged, "chronik_wal_damage_found_total"), 0);
 
     let scrub = |arguments: &str| -> Vec<u64> {
-        let line = format!("storage scrub --wait=2m --yes {arguments}");
+        let line = format!("storage scrub --within 2m --yes {arguments}");
         let status = run(asked, &dir, &line, 0);
         let nodes = status["nodes"].as_array().unwrap().iter();
         let found = nodes.map(|node| node["scrub"]["requested"]["damaged_files"].as_u64());
@@ -40,7 +40,7 @@ fn a_requested_scrub_finds_unread_damage_and_it_is_repaired() {
         status["nodes"][0]["cold_bytes"].as_u64() > Some(0),
         "{status}"
     );
-    run(asked, &dir, "health --wait=1m", 0);
+    run(asked, &dir, "wait healthy --within 1m", 0);
     cluster.stop().unwrap();
 }
 

@@ -156,22 +156,18 @@ fn an_isolated_node_is_no_source_for_an_export_or_a_prune() {
         "context add local -b {}",
         three.cluster.node(VICTIM).bootstrap()
     ));
-    fs::write(home.path("all.toml"), home.succeed("export --match *")).unwrap();
+    fs::write(home.path("all.toml"), home.succeed("export *")).unwrap();
 
     links.cut(METADATA_LEADER, VICTIM);
     links.cut(BRIDGE, VICTIM);
     set_retention(&three, METADATA_LEADER, "old", HOUR_MS);
-    for line in [
-        "export",
-        "diff -f all.toml",
-        "apply -f all.toml --prune --yes",
-    ] {
+    for line in ["export", "diff all.toml", "apply all.toml --prune --yes"] {
         home.fail(&format!("{line} --admin none"), 3, "may be outdated");
     }
 
     links.heal();
     wait::until("the report of the drift", BOUND, || {
-        home.finish(&mut home.command("diff -f all.toml"))
+        home.finish(&mut home.command("diff all.toml"))
             .stdout
             .find("retention.ms")
     })

@@ -126,6 +126,7 @@ const SHARD_LAYERS: Layers = Layers {
             "damage",
             "discards",
             "inboxes",
+            "incomplete",
             "lateness",
             "peer_io",
             "read_index",
@@ -188,7 +189,7 @@ const CTL_LAYERS: Layers = Layers {
     crate_src: "chronikctl/src",
     parent: &[],
     layers: &[
-        &["clock", "exit", "help", "pattern"],
+        &["clock", "exit", "pattern"],
         &["output"],
         &["args"],
         &["config", "kafka"],
@@ -197,13 +198,16 @@ const CTL_LAYERS: Layers = Layers {
         &["diagnosis", "records"],
         &["views"],
         &["change"],
-        &["cli", "commands", "complete", "tui"],
+        &["cli", "commands", "complete", "help", "tui"],
         &["golden", "usage", "watch"],
     ],
     same_layer_imports: &[
         // The command line dispatches to the commands and the dashboard.
         ("cli", "commands"),
         ("cli", "tui"),
+        // The help names the flags that each row of the table of commands uses.
+        ("cli", "help"),
+        ("help", "commands"),
         // The dashboard runs its actions through the command line, and takes their `CommandOutput`.
         ("tui", "cli"),
         ("tui", "commands"),

@@ -159,8 +159,15 @@ fn trim_locally(node: &Node) {
     .unwrap();
 }
 
-fn set_config(setting: &str) -> [&str; 5] {
-    ["config", "set", "--topic=orders", setting, "--yes"]
+fn set_config(setting: &str) -> [&str; 6] {
+    [
+        "config",
+        "set",
+        "--topic=orders",
+        setting,
+        "--yes",
+        "--accept-data-loss",
+    ]
 }
 
 fn list_offset(node: &Node, timestamp: i64) -> i64 {

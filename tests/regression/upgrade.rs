@@ -11,9 +11,12 @@ use serde_json::{Value, json};
 
 use crate::support::cold_files::with_window;
 use crate::support::ctl::{run_ctl, run_json, run_upgrade, upgrade_status};
+use crate::support::kcat::kcat;
 use crate::support::kills::assert_nothing_is_lost_with;
+use crate::support::transactional_producer::{GROUP_KEY, Producer};
 use crate::support::{
-    TestDir, chaos_server, counter, drive, modification_times, python, released, server, test_dir,
+    Broker, TestDir, chaos_server, counter, drive, modification_times, python, released, server,
+    test_dir,
 };
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -105,7 +108,7 @@ fn upgrading_the_released_version_and_rolling_back_under_load_lose_nothing() {
         for program in [Program::Current, Program::Released] {
             state.write_beyond_the_wal(cluster);
 
-            // A backup waits for open transactions. The round after it opens one again.
+            // At level 1, a backup waits for open transactions. The round after it opens one again.
             run_driver(cluster, &["fence"]);
             let backup = run_json(cluster.node(1), &["backup", "create", "--yes"]).data();
             let rounds_in_backup = state.rounds.to_string();
@@ -162,6 +165,51 @@ fn a_cluster_that_a_released_node_helps_to_bootstrap_begins_at_level_1() {
     let doctor = run_json(cluster.node(1), &["doctor"]);
     assert!(!doctor.stdout.contains(NOT_FINALIZED), "{doctor:?}");
     assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
+}
+
+#[test]
+#[ignore = "full: builds the released server"]
+fn a_new_cluster_restores_a_backup_of_the_released_version() {
+    let bucket = test_dir();
+    let url = format!("file://{}/bucket", bucket.path().display());
+    let start = |program: PathBuf| {
+        let dir = test_dir();
+        let options = options_of(program, &dir)
+            .with("object_store.url", &url)
+            .with("group.initial_rebalance_delay", "0ms");
+        Broker::of(options.start().unwrap(), dir)
+    };
+
+    let old = start(released::server());
+    run_ctl(&old, &["topic", "create", "orders", "-p", "1", "--yes"]);
+    let mut producer = Producer::start(&[&*old], "payments-1", "orders");
+    producer.find_coordinator(GROUP_KEY, "billing");
+    producer.send("consumed");
+    assert_eq!(producer.commit_offset("billing", "orders", 5, -1, 1), 0);
+    producer.commit();
+    producer.send("aborted");
+    producer.abort();
+    producer.send("waiting");
+    producer.commit();
+    let backup = run_json(&old, &["backup", "create", "--yes"]).data();
+    old.finish();
+
+    let new = start(server());
+    assert_eq!(upgrade_status(&new)["level"], 2);
+    let address = backup["address"].as_str().unwrap();
+    run_ctl(&new, &["backup", "restore", address, "--yes"]);
+    assert_records_eq!(
+        kcat(&new, &["-C", "-e", "-q", "-t", "orders"]),
+        "consumed\nwaiting\n"
+    );
+    assert_records_eq!(
+        kcat(&new, &["-G", "billing", "-e", "-q", "orders"]),
+        "waiting\n"
+    );
+
+    run_ctl(&new, &["backup", "create", "--yes"]);
+    run_ctl(&new, &["backup", "verify"]);
+    new.finish();
 }
 
 /// Blessing cannot change a sample, but a golden file could be edited, or deleted and recorded again.
@@ -238,7 +286,7 @@ fn a_single_node_keeps_its_level_until_finalizing_and_never_lowers_it() {
     node.await_ready().unwrap();
     let status = upgrade_status(&node);
     assert_eq!([&status["level"], &status["target_level"]], [2, 3]);
-    let unsupported = run_upgrade(&node, &["finalize", "--level", "999", "--yes"]);
+    let unsupported = run_upgrade(&node, &["finalize", "999", "--yes"]);
     assert_eq!(unsupported.code, 11, "{unsupported:?}");
     assert_eq!(read_identity(), original);
 
@@ -252,7 +300,7 @@ fn a_single_node_keeps_its_level_until_finalizing_and_never_lowers_it() {
     replace(&mut node, Program::Newer, Shutdown::Kill);
     node.await_ready().unwrap();
     assert_eq!(upgrade_status(&node)["level"], 3);
-    let lowered = run_upgrade(&node, &["finalize", "--level", "2", "--yes"]);
+    let lowered = run_upgrade(&node, &["finalize", "2", "--yes"]);
     assert_eq!(lowered.code, 11, "{lowered:?}");
     let metadata = probe::metadata(node.kafka_address(), None).unwrap();
     assert_eq!(metadata.partitions("orders").len(), 1);
@@ -358,7 +406,7 @@ fn create_topic(node: &Node, name: &str) {
 /// On a busy machine the first reason may be that another node was too slow to report.
 fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
     wait::until("the reason why finalizing is blocked", BOUND, || {
-        let arguments = ["finalize", "--level", "3", "--yes", "--checks", "warn"];
+        let arguments = ["finalize", "3", "--yes"];
         let blocked = run_upgrade(cluster.node(1), &arguments);
         assert!(matches!(blocked.code, 3 | 11), "{blocked:?}");
         blocked.stdout.contains(reason).then_some(())

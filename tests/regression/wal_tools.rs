@@ -61,7 +61,11 @@ fn an_export_of_a_killed_node_is_loaded_again_with_every_field() {
     succeed(&dir, &node, PRODUCE_WITH_ALL_CODECS);
     seal_first_segment(&dir, &node);
     succeed(&dir, &node, PRODUCE_WITH_ALL_CODECS);
-    succeed(&dir, &node, "ctl topic trim orders -p 1 --before 1 --yes");
+    succeed(
+        &dir,
+        &node,
+        "ctl topic trim orders --partition 1 --before 1 --yes",
+    );
     for verb in ["verify", "dump"] {
         let refused = wal(&dir, node.data_dir(), &[verb]);
         assert!(
@@ -131,7 +135,7 @@ fn an_export_of_a_killed_node_is_loaded_again_with_every_field() {
     );
 
     node.start().unwrap();
-    let compare = "ctl produce copy --from-dump --uncommitted include --file export
+    let compare = "ctl produce copy --from-dump all --file export
         for topic in orders copy; do
             kcat -b $BROKER -C -t $topic -p 1 -e -q -f '%T %K %k %S %s %h\n' > $topic.txt
         done

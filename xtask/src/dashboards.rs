@@ -62,7 +62,7 @@ const DASHBOARDS: [(&str, &str, &[Row]); 5] = [
             Tile("Offline partitions", Alarm::Critical, "Partitions without a live leader.", "cluster:chronik_offline_partitions:median{}"),
             Tile("Under min ISR", Alarm::Critical, "Partitions that reject writes with acks=all, offline ones included.", "cluster:chronik_under_min_isr_partitions:with_offline{}"),
             Tile("Under-replicated", Alarm::Warning, "Partitions with a replica outside the ISR, offline ones included.", "cluster:chronik_under_replicated_partitions:with_offline{}"),
-            Tile("Groups in trouble", Alarm::Warning, "Consumer groups that are stalled, slow, skewed, rebalancing or losing records; see the dashboard Clients.", "cluster:chronik_consumer_problems:count{}"),
+            Tile("Groups in trouble", Alarm::Warning, "Consumer groups that are stalled, slow, skewed or losing records; see the dashboard Clients.", "cluster:chronik_consumer_problems:count{}"),
             Tile("Partitions", Alarm::Never, "Partitions of all topics, internal ones included.", "max(chronik_partitions{})"),
         ]),
         Row("Traffic", &[
@@ -383,18 +383,11 @@ fn render_group_table() -> Value {
         targets.push(json!({ "refId": id, "expr": query, "instant": true, "format": "table" }));
     }
 
-    let mut colours = json!({ "OK": { "color": "green" }, "WATCHING": { "color": GREY } });
-    for status in ["STOPPED", "NO_COMMITS"] {
+    let mut colours = json!({ "OK": { "color": "green" }, "WATCHING": { "color": GREY }, "IDLE": { "color": GREY } });
+    for status in ["REBALANCING", "STOPPED", "NO_COMMITS", "BEHIND"] {
         colours[status] = json!({ "color": "orange" });
     }
-    for status in [
-        "DATA_LOST",
-        "AT_RISK",
-        "REBALANCING",
-        "STALLED",
-        "SLOW",
-        "SKEWED",
-    ] {
+    for status in ["DATA_LOST", "AT_RISK", "STALLED", "SLOW", "SKEWED"] {
         colours[status] = json!({ "color": "red" });
     }
     let overrides = json!([

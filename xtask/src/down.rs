@@ -27,7 +27,7 @@ pub(crate) fn run() -> Outcome {
 
     for cluster in clusters {
         let mut down = Command::new(&chronikctl);
-        down.args(["cluster", "down", "--dir"]).arg(&cluster);
+        down.args(["cluster", "down", "--data-dir"]).arg(&cluster);
         step::run(
             &format!("stop the nodes in {}", cluster.display()),
             &mut down,

@@ -40,7 +40,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let mut up = Command::new(programs.join("chronikctl"));
     up.args(["cluster", "up", "--nodes", &nodes, "--program"])
         .arg(programs.join("chronik-server"))
-        .arg("--dir")
+        .arg("--data-dir")
         .arg(root_dir().join(format!("nodes-{nodes}")));
     if !options.release {
         up.arg("--demo");

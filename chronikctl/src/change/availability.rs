@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use chronik_admin::CheckCode;
 use chronik_admin::v1::Reassignment;
 
 use crate::change::Plan;
@@ -52,7 +53,7 @@ pub(crate) async fn check_reassignments(
 
     if reasons.is_empty() {
         let message = "writes will not depend on a node that is down, behind or in maintenance";
-        plan.check(restart::WOULD_LOSE_QUORUM, true, message);
+        plan.check(CheckCode::WouldLoseQuorum, true, message);
     }
     for reason in reasons {
         plan.check(reason.check, false, reason.message);

@@ -7,7 +7,6 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 
-use super::retention;
 use super::topics::PlannedTopics;
 use super::units::plain_value;
 use crate::args::Consent;
@@ -66,9 +65,6 @@ pub(crate) async fn change(
         plan_setting(&mut plan, resource, &before, name, None);
     }
     alter(&mut kafka, changes, true).await?;
-    for line in retention::describe_loss(&mut kafka, &before, changes, &mut None).await? {
-        plan.change(line);
-    }
 
     let writes = plan.writes.clone();
     let act = async {

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use chronik_admin::Code;
 use chronik_admin::v1::ClientRow;
+use chronik_admin::{CheckCode, Code};
 
+use super::data_loss::TOPICS_PER_ROUND;
 use super::items::Item;
 use super::retention::{describe_unread, unreachable_suffix};
 use super::topics::PlannedTopics;
 use super::verify::{self, VERIFY_TIMEOUT};
 use super::{Change, Plan, Target, Value};
-use crate::args::{Checks, Consent};
+use crate::args::Consent;
 use crate::clock;
 use crate::cluster::clients;
 use crate::cluster::groups::readers::Readers;
@@ -24,11 +25,6 @@ use crate::session::Session;
 
 /// A topic with a record that is younger than this is in use.
 const IDLE_MINUTES: u64 = 10;
-/// A search by time may read from disk, and all searches of a request share its timeout.
-const TOPICS_PER_ROUND: usize = 25;
-
-pub(super) const IN_USE_HINT: &str =
-    "stop the clients and wait; --checks warn deletes a topic that is in use, with all its records";
 
 /// The planned deletion of some topics.
 #[derive(Default)]
@@ -62,7 +58,7 @@ impl Deletion {
             ids: plan.topics.clone(),
             ..Deletion::default()
         };
-        let readers = Readers::load(kafka).await;
+        let readers = Readers::load_for_topics(kafka, names).await;
         let mut can_list_clients = Box::pin(session.has_admin()).await;
         let mut uses = Vec::new();
 
@@ -71,7 +67,7 @@ impl Deletion {
                 let message = format!(
                     "the brokers keep their own state in {name}, such as the offsets of all consumer groups"
                 );
-                plan.check("INTERNAL_TOPIC", false, message);
+                plan.check(CheckCode::InternalTopic, false, message);
             }
 
             if let Some(cause) = activity.find_use(name, &readers) {
@@ -103,7 +99,7 @@ impl Deletion {
                 "no group"
             };
             plan.check(
-                "IN_USE",
+                CheckCode::InUse,
                 true,
                 format!(
                     "{groups} is consuming, and no record is from the last {IDLE_MINUTES} minutes"
@@ -111,7 +107,7 @@ impl Deletion {
             );
         }
         for message in uses {
-            plan.check("IN_USE", false, message);
+            plan.check(CheckCode::InUse, false, message);
         }
         plan.change("the deletion of a topic cannot be undone");
         Ok(deletion)
@@ -124,7 +120,7 @@ impl Deletion {
         consent: &Consent,
     ) -> Result<Vec<Item>, Failure> {
         let names: Vec<String> = self.ends.keys().cloned().collect();
-        if consent.checks == Checks::Strict {
+        if !consent.overrides(CheckCode::InUse) {
             self.check_still_unused(kafka, &names).await?;
         }
 
@@ -138,7 +134,7 @@ impl Deletion {
         // An outdated list of partitions would hide the producers of the new ones.
         require_current_metadata(kafka).await?;
 
-        let readers = Readers::load(kafka).await;
+        let readers = Readers::load_for_topics(kafka, names).await;
         for (name, activity) in &Activity::read(kafka, names).await? {
             let cause = match activity.find_use(name, &readers) {
                 Some(cause) => cause,
@@ -149,9 +145,9 @@ impl Deletion {
             };
             return Err(Failure::new(
                 Code::Blocked,
-                format!("IN_USE: {cause}; no topic was deleted"),
+                format!("{}: {cause}; no topic was deleted", CheckCode::InUse),
             )
-            .hint(IN_USE_HINT));
+            .hint(CheckCode::InUse.hint()));
         }
         Ok(())
     }

@@ -3,7 +3,9 @@
 pub(crate) mod access;
 pub(crate) mod availability;
 pub(crate) mod batch;
+mod checks;
 pub(crate) mod configs;
+pub(crate) mod data_loss;
 pub(crate) mod deletion;
 pub(crate) mod document;
 pub(crate) mod items;
@@ -27,16 +29,17 @@ mod write;
 
 use std::future::Future;
 
-use chronik_admin::Code;
+use chronik_admin::{CheckCode, Code};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use crate::args::{Checks, Consent};
+use crate::args::Consent;
 use crate::exit::Failure;
 use crate::output::{self, Report, Tone, note};
 use crate::session::{Dashboard, Proposal, Session};
 
+pub(crate) use checks::Check;
 pub(crate) use write::{Change, Target, Value};
 
 /// What a command is about to do, determined before it acts.
@@ -71,14 +74,6 @@ pub(crate) struct Plan {
     pub(crate) handles_signals: bool,
 }
 
-/// A precondition and its result.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
-pub(crate) struct Check {
-    pub(crate) name: String,
-    pub(crate) passed: bool,
-    pub(crate) message: String,
-}
-
 impl Plan {
     pub(crate) fn new(session: &Session, cluster_id: &str, action: impl Into<String>) -> Plan {
         let context = &session.settings.context;
@@ -98,12 +93,8 @@ impl Plan {
         }
     }
 
-    pub(crate) fn check(&mut self, name: &str, passed: bool, message: impl Into<String>) {
-        self.checks.push(Check {
-            name: name.to_owned(),
-            passed,
-            message: message.into(),
-        });
+    pub(crate) fn check(&mut self, code: CheckCode, passed: bool, message: impl Into<String>) {
+        self.checks.push(Check::new(code, passed, message));
     }
 
     /// Adds a write, and the line that describes it.
@@ -133,25 +124,44 @@ impl Plan {
         self.changes.push(line.into());
     }
 
-    fn report(&self) -> Report {
+    fn report(&self, consent: &Consent) -> Report {
         let mut report = Report::of("Plan", &self.cluster_id, self);
         report
             .headlines
             .push((Tone::Strong, format!("{} (dry run)", self.action)));
-        report.footers = self.lines();
+        report.footers = self.lines(consent);
+        for hint in checks::list_hints(&self.checks, consent) {
+            report
+                .footers
+                .push((Tone::Warn, format!("  next     {hint}")));
+        }
         report
     }
 
-    /// Returns the lines shown before the confirmation prompt.
-    fn lines(&self) -> Vec<(Tone, String)> {
+    /// Prints the plan on standard error, so that the log of a script has it too.
+    fn print(&self, consent: &Consent) {
+        let cluster = match self.cluster_id.as_str() {
+            "" => String::new(),
+            id => format!(" (cluster {id})"),
+        };
+        note(&format!(
+            "{} in context {}{cluster}",
+            self.action, self.context
+        ));
+        for (_, line) in self.lines(consent) {
+            note(&line);
+        }
+    }
+
+    fn lines(&self, consent: &Consent) -> Vec<(Tone, String)> {
         let checks = self.checks.iter().map(|check| {
+            let Check { code, message, .. } = check;
             if check.passed {
-                (Tone::Good, format!("  ok       {}", check.message))
+                (Tone::Good, format!("  ok       {message}"))
+            } else if check.blocks(consent) {
+                (Tone::Bad, format!("  failed   {code}: {message}"))
             } else {
-                (
-                    Tone::Bad,
-                    format!("  failed   {}: {}", check.name, check.message),
-                )
+                (Tone::Warn, format!("  accepted {code}: {message}"))
             }
         });
         let changes = self.changes.iter();
@@ -164,17 +174,38 @@ impl Plan {
 pub(crate) async fn execute(
     session: &Session,
     consent: &Consent,
-    plan: Plan,
+    mut plan: Plan,
     act: impl Future<Output = Result<Report, Failure>>,
 ) -> Result<Report, Failure> {
-    enforce_checks(&plan.checks, consent)?;
-    if consent.dry_run {
-        return Ok(plan.report());
+    // The writes decide whether records are deleted, whichever command has planned them.
+    let writes = plan.writes.clone();
+    Box::pin(data_loss::check(
+        session,
+        &mut plan,
+        &writes,
+        data_loss::Affected::new(),
+    ))
+    .await;
+
+    let enforced = checks::enforce(&plan.checks, consent);
+    if consent.dry_run && enforced.is_ok() {
+        return Ok(plan.report(consent));
     }
 
-    match &session.dashboard {
-        Some(dashboard) => propose(session, dashboard, &plan).await?,
-        None => confirm(session, consent, &plan)?,
+    if let Some(dashboard) = &session.dashboard {
+        enforced?;
+        propose(session, dashboard, plan.lines(consent)).await?;
+    } else {
+        debug_assert!(
+            plan.checks
+                .iter()
+                .all(|check| consent.offers_override(check.code)),
+            "the command lacks the flag that overrides one of its checks: {:?}",
+            plan.checks
+        );
+        plan.print(consent);
+        enforced?;
+        confirm(session, consent)?;
     }
 
     let entry = journal::begin(session, &plan);
@@ -192,56 +223,6 @@ pub(crate) async fn execute(
     };
     journal::finish(session, entry, summary);
     outcome
-}
-
-/// Checks whose failure means data loss or unavailability.
-const UNSAFE: [&str; 2] = ["WOULD_LOSE_QUORUM", "LAST_REPLICA"];
-
-/// `--checks warn` overrides all checks at once, so the error that suggests it must not name only the first.
-fn enforce_checks(checks: &[Check], consent: &Consent) -> Result<(), Failure> {
-    const MAX_LISTED: usize = 10;
-    let mut failures = checks
-        .iter()
-        .filter(|check| !check.passed)
-        .filter_map(|check| enforce_check(check, consent).err());
-    let Some(mut first) = failures.next() else {
-        return Ok(());
-    };
-
-    let mut messages = vec![first.error.message.clone()];
-    messages.extend(failures.map(|failure| failure.error.message));
-    if messages.len() > MAX_LISTED {
-        let omitted = messages.split_off(MAX_LISTED).len();
-        messages.push(format!(
-            "{omitted} more, which --dry-run --checks warn lists"
-        ));
-    }
-    first.error.message = messages.join("; also ");
-    Err(first)
-}
-
-/// Returns an error if a failed check blocks the change.
-fn enforce_check(failed: &Check, consent: &Consent) -> Result<(), Failure> {
-    let message = format!("{}: {}", failed.name, failed.message);
-    let is_unsafe = UNSAFE.contains(&failed.name.as_str());
-    let may_continue = if is_unsafe {
-        consent.force_unsafe
-    } else {
-        consent.checks == Checks::Warn
-    };
-    if may_continue {
-        note(&format!("warning: {message}"));
-        return Ok(());
-    }
-
-    let hint = if is_unsafe {
-        "wait until it is safe; --force-unsafe overrides this check"
-    } else if failed.name == "IN_USE" {
-        deletion::IN_USE_HINT
-    } else {
-        "fix this first; --checks warn sends the request anyway, and the cluster may reject it"
-    };
-    Err(Failure::new(Code::Blocked, message).hint(hint))
 }
 
 fn interrupted(plan: &Plan) -> Failure {
@@ -276,17 +257,20 @@ pub(crate) fn confirm_stream(
     }
 }
 
-async fn propose(session: &Session, dashboard: &Dashboard, plan: &Plan) -> Result<(), Failure> {
+async fn propose(
+    session: &Session,
+    dashboard: &Dashboard,
+    lines: Vec<(Tone, String)>,
+) -> Result<(), Failure> {
     session.settings.context.check_change(None)?;
     let (confirm, confirmed) = oneshot::channel();
-    let lines = plan.lines();
     _ = dashboard.proposals.send(Proposal { lines, confirm }).await;
     confirmed
         .await
         .map_err(|_| Failure::declined("nothing was changed: declined"))
 }
 
-fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Failure> {
+fn confirm(session: &Session, consent: &Consent) -> Result<(), Failure> {
     let context = &session.settings.context;
     let name = &context.name;
     if context.check_change(consent.confirm.as_deref())? {
@@ -301,13 +285,6 @@ fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Fail
         }
         (false, _) => {}
     }
-
-    let cluster = match plan.cluster_id.as_str() {
-        "" => String::new(),
-        id => format!(" (cluster {id})"),
-    };
-    note(&format!("{} in context {name}{cluster}", plan.action));
-    plan.lines().iter().for_each(|(_, line)| note(line));
 
     let (prompt, is_yes): (String, fn(&str, &str) -> bool) = if context.protect {
         (

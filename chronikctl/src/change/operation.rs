@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use chronik_admin::v1::{DrainMark, Limit, Operation, OperationList, Reassignment};
-use chronik_admin::{Code, WaitCode};
+use chronik_admin::{CheckCode, Code, WaitCode};
 use tokio::time::sleep;
 
 use crate::args::{Consent, Rate, duration, rate};
@@ -250,7 +250,7 @@ pub(crate) async fn wait_for_operation(
 ) -> Result<Report, Failure> {
     let id = operation.operation_id;
     if max_wait.no_wait {
-        note(&format!("chronikctl rebalance wait {id}"));
+        note(&format!("chronikctl wait operation {id}"));
         return render_operations(session, vec![operation]).await;
     }
 
@@ -259,7 +259,7 @@ pub(crate) async fn wait_for_operation(
     let mut interrupted = Failure::interrupted(format!(
         "interrupted: operation {id} continues in the background"
     ))
-    .hint(format!("chronikctl rebalance wait {id}"));
+    .hint(format!("chronikctl wait operation {id}"));
     let mut within = max_wait.timeout();
     if driver.is_some() {
         remark = format!(
@@ -408,7 +408,7 @@ pub(crate) fn list(plan: &mut Plan, reassignments: &[Reassignment]) {
 /// Checks that the operation has unfinished reassignments.
 pub(crate) fn check_in_progress(plan: &mut Plan, present: &Operation) {
     plan.check(
-        "OPERATION_COMPLETE",
+        CheckCode::OperationComplete,
         !present.reassignments.is_empty(),
         match present.reassignments.len() {
             0 => "all its reassignments are already complete".to_owned(),

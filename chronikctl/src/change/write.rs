@@ -124,6 +124,11 @@ pub(crate) enum Value {
     Inherited {
         default: String,
     },
+    /// A committed offset that has metadata. One without is a number.
+    Commit {
+        offset: i64,
+        metadata: String,
+    },
 }
 
 impl Change {
@@ -255,20 +260,30 @@ impl fmt::Display for Target {
 }
 
 impl Value {
-    /// Ignores the spelling of a setting, and the default of one that is not set.
+    /// Ignores the spelling of a setting, the default of one that is not set, and the metadata of a commit.
     pub(crate) fn is_same(&self, other: &Value) -> bool {
         match (self, other) {
             (Value::Text(text), Value::Text(other)) => is_same_value(text, other),
             (Value::Absent | Value::Inherited { .. }, Value::Absent | Value::Inherited { .. }) => {
                 true
             }
+            (Value::Commit { .. }, _) | (_, Value::Commit { .. }) => {
+                self.number() == other.number()
+            }
             _ => self == other,
         }
     }
 
-    pub(super) fn number(&self) -> Option<i64> {
+    pub(crate) fn number(&self) -> Option<i64> {
         match self {
-            Value::Number(number) => Some(*number),
+            Value::Number(number) | Value::Commit { offset: number, .. } => Some(*number),
+            _ => None,
+        }
+    }
+
+    pub(super) fn metadata(&self) -> Option<String> {
+        match self {
+            Value::Commit { metadata, .. } => Some(metadata.clone()),
             _ => None,
         }
     }
@@ -286,7 +301,7 @@ impl fmt::Display for Value {
         match self {
             Value::Absent => f.write_str("-"),
             Value::Flag(flag) => write!(f, "{flag}"),
-            Value::Number(number) => write!(f, "{number}"),
+            Value::Number(number) | Value::Commit { offset: number, .. } => write!(f, "{number}"),
             Value::Limit(limit) => write!(f, "{limit}"),
             Value::Text(text) | Value::Inherited { default: text } => f.write_str(text),
             Value::Nodes(nodes) => f.write_str(&listed(nodes)),
@@ -376,6 +391,10 @@ mod tests {
             },
             Value::Inherited {
                 default: "7".to_owned(),
+            },
+            Value::Commit {
+                offset: 7,
+                metadata: "AgAAAZo=".to_owned(),
             },
         ] {
             let change = Change::new(Target::Throttle, Value::Absent, value);

@@ -176,11 +176,10 @@ pub(crate) fn list_assignments(group: &Group) -> Vec<(&GroupMember, Vec<&GroupOf
         .map(|member| (member, Vec::new()))
         .collect();
     for offset in &group.offsets {
-        if let Some((_, assigned)) = offset
-            .member
-            .and_then(|at| assignments.get_mut(at as usize))
-        {
-            assigned.push(offset);
+        for index in offset.members() {
+            if let Some((_, assigned)) = assignments.get_mut(index) {
+                assigned.push(offset);
+            }
         }
     }
     assignments

@@ -1,6 +1,6 @@
 //! Reads the settings of a topic, a broker or the cluster through the Kafka protocol.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use chronik_admin::v1::Setting;
@@ -31,9 +31,19 @@ pub(crate) const BROKER_OVERRIDE: &str = "operator";
 /// Kafka's resource types for topics and brokers.
 pub(crate) const TOPIC: i8 = 2;
 pub(crate) const NODE: i8 = 4;
-/// Kafka's config sources for a topic's own value and for a cluster-wide default.
+/// Kafka's config sources for the own values of a topic and of a running broker, and for a cluster-wide default. A lower
+/// number takes precedence.
 const TOPIC_OVERRIDE: i8 = 1;
+const NODE_OVERRIDE: i8 = 2;
 const CLUSTER_DEFAULT: i8 = 3;
+
+/// The values of a resource's settings by name. A value that the brokers do not tell is missing.
+#[derive(Default)]
+pub(crate) struct Layers {
+    pub(crate) present: BTreeMap<String, String>,
+    /// The value that each setting has once the resource no longer sets it.
+    pub(crate) after_reset: BTreeMap<String, String>,
+}
 
 impl Resource {
     /// Returns the settings in effect.
@@ -60,6 +70,26 @@ impl Resource {
             }
             Resource::Node(_) => self.read(kafka).await,
             Resource::Cluster => broker_settings(kafka, broker).await,
+        }
+    }
+
+    pub(crate) async fn read_layers(&self, kafka: &mut Kafka) -> Result<Layers, Failure> {
+        match self {
+            Resource::Topic(topic) => topic_layers(kafka, topic).await,
+            Resource::Node(node) => {
+                let broker = i32::try_from(*node).unwrap_or(i32::MAX);
+                broker_layers(kafka, broker, NODE_OVERRIDE).await
+            }
+            Resource::Cluster => {
+                let mut layers = Err(no_node());
+                for broker in kafka.nodes() {
+                    layers = broker_layers(kafka, broker, CLUSTER_DEFAULT).await;
+                    if layers.is_ok() {
+                        break;
+                    }
+                }
+                layers
+            }
         }
     }
 
@@ -131,10 +161,7 @@ pub(crate) async fn topic_settings(
 /// Returns the cluster's defaults for topics, from the first broker that responds. Only a broker's
 /// own resource has those that are not set.
 async fn cluster_defaults(kafka: &mut Kafka) -> Result<Vec<Setting>, Failure> {
-    let mut settings = Err(Failure::new(
-        chronik_admin::Code::Unreachable,
-        "the cluster lists no node",
-    ));
+    let mut settings = Err(no_node());
     for broker in kafka.nodes() {
         settings = broker_settings(kafka, broker).await;
         if settings.is_ok() {
@@ -173,6 +200,53 @@ pub(crate) async fn broker_settings(kafka: &mut Kafka, node: i32) -> Result<Vec<
     let name = node.to_string();
     let response = kafka.send(node, &request(NODE, &name)).await?;
     read(response.results, "node", &name)
+}
+
+fn no_node() -> Failure {
+    Failure::new(
+        chronik_admin::Code::Unreachable,
+        "the cluster lists no node",
+    )
+}
+
+async fn topic_layers(kafka: &mut Kafka, topic: &str) -> Result<Layers, Failure> {
+    let mut layers = Layers::default();
+    for setting in topic_settings(kafka, topic).await? {
+        if !setting.default.is_empty() {
+            layers
+                .after_reset
+                .insert(setting.name.clone(), setting.default);
+        }
+        layers.present.insert(setting.name, setting.value);
+    }
+    Ok(layers)
+}
+
+/// Ignores the values of the sources that take precedence over `source`.
+async fn broker_layers(kafka: &mut Kafka, broker: i32, source: i8) -> Result<Layers, Failure> {
+    let node = broker.to_string();
+    let mut layers = Layers::default();
+    for result in kafka.send(broker, &request(NODE, &node)).await?.results {
+        outcome(
+            result.error_code,
+            "node",
+            &node,
+            result.error_message.as_ref(),
+        )?;
+        for config in &result.configs {
+            // Synonyms are in the order of precedence. One with another name has another unit.
+            let find_from = |first_source: i8| {
+                let mut synonyms = config.synonyms.iter();
+                let synonym = synonyms.find(|synonym| {
+                    synonym.name == config.name && synonym.source >= first_source
+                })?;
+                Some((config.name.to_string(), synonym.value.as_ref()?.to_string()))
+            };
+            layers.present.extend(find_from(source));
+            layers.after_reset.extend(find_from(source + 1));
+        }
+    }
+    Ok(layers)
 }
 
 fn request(kind: i8, name: &str) -> DescribeConfigsRequest {
@@ -237,7 +311,7 @@ fn setting(config: DescribeConfigsResourceResult, is_topic: bool) -> Setting {
     let from = match config.config_source {
         TOPIC_OVERRIDE => "topic",
         CLUSTER_DEFAULT => "cluster",
-        2 => BROKER_OVERRIDE,
+        NODE_OVERRIDE => BROKER_OVERRIDE,
         4 => "node",
         _ => "default",
     };

@@ -149,12 +149,12 @@ pub(crate) struct Topic {
     pub(crate) size_bytes: Reading<u64>,
     /// The size of its objects in the bucket.
     pub(crate) remote_bytes: Reading<u64>,
-    /// The mean stored size of a record, from which bytes per second are estimated without the admin API.
+    /// The mean size of a record, from which bytes per second are estimated where they are not counted.
     pub(crate) record_bytes: Reading<f64>,
     pub(crate) rates: Rates,
 }
 
-/// Per second, between the last two samples.
+/// Per second: between the last two samples, or the mean of a past span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Rates {

@@ -36,6 +36,16 @@ enum Pace {
     AllAtOnce,
 }
 
+/// What is wrong with a cluster, according to two requests of the admin API.
+#[derive(PartialEq, Eq)]
+struct Trouble {
+    /// The code and the count of each reason of the nodes' health verdict.
+    reasons: Vec<(String, u64)>,
+    /// These two are counted in the list of partitions.
+    leaderless: usize,
+    under_replicated: usize,
+}
+
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Visible topics beyond this many partitions wait for the full pass.
@@ -141,6 +151,7 @@ impl<'a> Poller<'a> {
         self.set_want(want.with_dependencies(self.cluster.admin.is_some()));
 
         let nodes_before = self.live_nodes();
+        let trouble_before = self.summarize_trouble();
         self.round_started_ms = self.sources.now_ms();
         for step in self.plan(pace) {
             if self.schedule.due_ms(step) <= self.sources.now_ms() {
@@ -148,12 +159,43 @@ impl<'a> Poller<'a> {
             }
         }
 
+        if pace == Pace::Bounded && had_admin && trouble_before != self.summarize_trouble() {
+            Box::pin(self.align_health_and_partitions()).await?;
+        }
         if !nodes_before.is_empty() && nodes_before != self.live_nodes() {
             for part in [Part::Topics, Part::Quorum, Part::Sizes, Part::NodeConfigs] {
                 self.schedule.hasten(Step::Load(part));
             }
         }
         self.finish_round();
+        Ok(())
+    }
+
+    fn summarize_trouble(&self) -> Trouble {
+        let admin = self.cluster.admin.as_ref();
+        let health = admin.and_then(|admin| admin.view.health.as_ref());
+        let reasons = health.into_iter().flat_map(|health| &health.reasons);
+        let topics = &self.cluster.topics;
+        Trouble {
+            reasons: reasons
+                .map(|reason| (reason.code.clone(), reason.count))
+                .collect(),
+            leaderless: topics.iter().map(Topic::leaderless).sum(),
+            under_replicated: topics.iter().map(Topic::under_replicated).sum(),
+        }
+    }
+
+    /// The health verdict comes with the nodes, which have another schedule than the partitions. When either has changed,
+    /// the other is loaded in the same round, so that the two do not contradict each other. A request that has just run,
+    /// or that was slow, is not repeated yet.
+    async fn align_health_and_partitions(&mut self) -> Result<(), Failure> {
+        for part in [Part::Nodes, Part::Topics] {
+            let step = Step::Load(part);
+            self.schedule.hasten(step);
+            if self.want.has(part) && self.schedule.due_ms(step) <= self.sources.now_ms() {
+                self.run_step(step, Pace::Bounded).await?;
+            }
+        }
         Ok(())
     }
 

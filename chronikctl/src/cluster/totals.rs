@@ -66,7 +66,7 @@ fn update_nodes(cluster: &mut Cluster) {
 
 /// The Kafka protocol has no traffic counters. Bytes come from records and their mean size, since differences of sizes
 /// break whenever retention deletes a segment.
-fn estimate_rates(topic: &Topic) -> Rates {
+pub(super) fn estimate_rates(topic: &Topic) -> Rates {
     let records_in: Reading<f64> = topic
         .partitions
         .iter()
@@ -80,20 +80,26 @@ fn estimate_rates(topic: &Topic) -> Rates {
         .is_some_and(|config| config.compacts || config.is_tiered);
     let bytes_in = if is_sparse {
         Reading::Unknown(Why::NotOffered)
-    } else if let Some(why) = topic.config.why_unknown().or(records_in.why_unknown()) {
+    } else if let Some(why) = topic.config.why_unknown() {
         Reading::Unknown(why)
-    } else if records_in == Reading::Measured(0.0) {
-        records_in
     } else {
-        topic
-            .record_bytes
-            .map(|size| size * records_in.get().unwrap_or_default())
+        estimate_bytes_in(topic, records_in)
     };
 
     Rates {
         records_in,
         bytes_in,
         bytes_out: Reading::Unknown(Why::NotOffered),
+    }
+}
+
+pub(super) fn estimate_bytes_in(topic: &Topic, records_in: Reading<f64>) -> Reading<f64> {
+    match records_in.get() {
+        Some(records) if records > 0.0 || records_in.is_estimated() => {
+            topic.record_bytes.map(|size| size * records)
+        }
+        // The topic is idle, or its records are unknown.
+        _ => records_in,
     }
 }
 

@@ -2,17 +2,20 @@
 
 use bytes::Bytes;
 use chronik_admin::client::Client;
-use chronik_admin::{Impact, Method};
+use chronik_admin::{CheckCode, Impact, Method, Override};
 use serde_json::{Map, Value};
 
-use crate::args::Consent;
-use crate::change::{self, Plan};
+use crate::args::{Consent, override_flags};
+use crate::change::data_loss::{self, Affected};
+use crate::change::{self, Change, Plan, Target};
 use crate::cluster::admin;
+use crate::cluster::configs::Resource;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, print_bytes};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::AcceptDataLoss]))]
 pub(crate) struct Args {
     /// HTTP method: get reads, post changes
     #[arg(value_enum)]
@@ -79,6 +82,7 @@ async fn change(
         None => "unknown route: its effect cannot be shown".to_owned(),
     });
     plan.changes.extend(args.fields.iter().cloned());
+    Box::pin(check_data_loss(session, &mut plan, path, &body)).await;
 
     let takes = |field: &str| {
         let request = method.map(|method| (method.request)());
@@ -107,6 +111,41 @@ async fn change(
     }
 
     Ok(report.verdict)
+}
+
+/// Adds the check that the verbs for these requests make. The plan has no writes, because their earlier values are unknown.
+async fn check_data_loss(session: &Session, plan: &mut Plan, path: &str, body: &Value) {
+    match path.split(['?', '#']).next() {
+        Some("/v1/configs/alter") => {
+            data_loss::check(session, plan, &list_config_writes(body), Affected::new()).await;
+        }
+        Some("/v1/restores/resume-retention") => {
+            let message = "it is unknown how many records the retention will permanently delete; `chronikctl backup resume-retention` counts them";
+            plan.check(CheckCode::DataLoss, false, message);
+        }
+        _ => {}
+    }
+}
+
+fn list_config_writes(body: &Value) -> Vec<Change> {
+    let write = |name: &str, value: Option<&str>| {
+        let topic = body["topic"].as_str().unwrap_or_default();
+        let target = Target::Config {
+            resource: Resource::Topic(topic.to_owned()),
+            name: name.to_owned(),
+        };
+        Change::new(target, change::Value::Absent, value)
+    };
+
+    // The node rejects a value or a name that is not a string.
+    let mut writes = Vec::new();
+    for (name, value) in body["set"].as_object().into_iter().flatten() {
+        writes.push(write(name, value.as_str()));
+    }
+    for name in body["reset"].as_array().into_iter().flatten() {
+        writes.push(write(name.as_str().unwrap_or_default(), None));
+    }
+    writes
 }
 
 /// Prints the API's response unchanged.

@@ -4,8 +4,8 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 
 use super::{
-    bundle, cert, check, cluster, consume, context, explain, files, group, journal, leaders,
-    migrate, node, partition, raft, rebalance, snapshot, storage, top, topic, version,
+    bundle, cert, check, cluster, consume, context, explain, files, group, journal, migrate, node,
+    partition, raft, snapshot, storage, top, topic, version,
 };
 use crate::change::{self, Plan};
 use crate::exit::ErrorBody;
@@ -33,6 +33,19 @@ pub(crate) enum Needs {
     Nothing,
 }
 
+/// What a command prints, and so which of the global output flags it uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Printing {
+    /// A text that has only one format.
+    Text,
+    /// Lines as they come, which `-o` formats.
+    Stream,
+    /// One report in any format, with a choice of columns.
+    Once,
+    /// A report that `--watch` may repeat.
+    Repeatable,
+}
+
 /// One command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
@@ -41,60 +54,50 @@ pub(crate) struct Entry {
     pub(crate) kind: Option<&'static str>,
     pub(crate) impact: Impact,
     pub(crate) needs: Needs,
+    pub(crate) printing: Printing,
 }
 
 /// All commands, in the order of the help.
 pub(crate) const COMMANDS: &[Entry] = &[
     read("status", "ClusterStatus", Needs::Kafka),
     read("top clients", "TopClients", Needs::Kafka),
-    read("top topics", "TopTopics", Needs::Kafka),
     read("top partitions", "TopPartitions", Needs::Kafka),
     read("top keys", "TopKeys", Needs::Kafka),
-    read("top groups", "TopGroups", Needs::Kafka),
     read("health", "Health", Needs::Kafka),
     read("check", "Check", Needs::Kafka),
-    read("wait leader", "RaftStatus", Needs::Kafka),
-    read("wait caught-up", "RaftStatus", Needs::Kafka),
-    read("wait healthy", "Health", Needs::Kafka),
-    read("wait operation", "OperationList", Needs::Kafka),
+    read_once("wait leader", "RaftStatus", Needs::Kafka),
+    read_once("wait caught-up", "RaftStatus", Needs::Kafka),
+    read_once("wait healthy", "Health", Needs::Kafka),
+    read_once("wait operation", "OperationList", Needs::Kafka),
     read("explain partition", "Explanation", Needs::Kafka),
     read("explain node", "Explanation", Needs::Kafka),
     read("explain group", "Explanation", Needs::Kafka),
-    read("explain operation", "Explanation", Needs::Admin),
     read("explain latency", "Latency", Needs::Admin),
     read("raft status", "RaftStatus", Needs::Kafka),
     read("raft history", "RaftHistory", Needs::Admin),
     write("raft step-down", "LeaderChange", Needs::Admin),
-    write("raft transfer", "LeaderChange", Needs::Admin),
     write("raft member add", "MemberChange", Needs::Admin),
-    write("raft member promote", "MemberChange", Needs::Admin),
     write("raft member remove", "MemberChange", Needs::Admin),
     write("raft snapshot", "SnapshotList", Needs::Admin),
-    read("leaders show", "LeaderDistribution", Needs::Kafka),
     write("leaders balance", "ItemList", Needs::Kafka),
     read("partition list", "PartitionList", Needs::Kafka),
     read("partition describe", "Partition", Needs::Kafka),
-    read("partition reassignments", "ReassignmentList", Needs::Kafka),
     write("partition reassign", "ItemList", Needs::Kafka),
     destructive("partition recover", "PartitionRecovery", Needs::Admin),
     read("rebalance plan", "PlacementPlan", Needs::Kafka),
     write("rebalance apply", "OperationList", Needs::Kafka),
     read("rebalance status", "OperationList", Needs::Kafka),
-    read("rebalance wait", "OperationList", Needs::Kafka),
     write("rebalance throttle", "Throttle", Needs::Kafka),
     write("rebalance pause", "OperationList", Needs::Kafka),
     write("rebalance resume", "OperationList", Needs::Kafka),
     write("rebalance cancel", "OperationList", Needs::Kafka),
     write("rebalance rollback", "OperationList", Needs::Kafka),
     read("rebalance verify", "Verification", Needs::Kafka),
-    read("rebalance diff", "PlanDiff", Needs::Kafka),
-    bare("events", Needs::Kafka),
+    stream("events", Needs::Kafka),
     read("node list", "NodeList", Needs::Kafka),
     read("node describe", "Node", Needs::Kafka),
-    write("node log-level", "LogLevel", Needs::Admin),
     write("node maintenance start", "MaintenanceList", Needs::Kafka),
     write("node maintenance stop", "MaintenanceList", Needs::Kafka),
-    read("node maintenance status", "MaintenanceList", Needs::Kafka),
     write("node drain", "OperationList", Needs::Kafka),
     write("node undrain", "OperationList", Needs::Kafka),
     read("node restart-check", "RestartCheck", Needs::Kafka),
@@ -102,18 +105,18 @@ pub(crate) const COMMANDS: &[Entry] = &[
     write("snapshot create", "SnapshotList", Needs::Admin),
     read("snapshot list", "SnapshotList", Needs::Admin),
     read("snapshot inspect", "SnapshotContent", Needs::Admin),
-    read("snapshot verify", "SnapshotVerification", Needs::Admin),
-    read("snapshot download", "SnapshotDownloaded", Needs::Admin),
+    read_once("snapshot verify", "SnapshotVerification", Needs::Admin),
+    read_once("snapshot download", "SnapshotDownloaded", Needs::Admin),
     destructive("snapshot delete", "SnapshotDeleted", Needs::Admin),
     write("snapshot restore", "Restoration", Needs::Nothing),
     read("storage status", "StorageStatus", Needs::Admin),
     write("storage scrub", "StorageStatus", Needs::Admin),
     destructive("storage skip", "SkippedRecords", Needs::Admin),
-    read("storage check", "StorageCheck", Needs::Admin),
+    read_once("storage check", "StorageCheck", Needs::Admin),
     write("backup create", "BackupRun", Needs::Admin),
     read("backup list", "BackupList", Needs::Admin),
     read("backup show", "BackupContent", Needs::Admin),
-    read("backup verify", "BackupVerification", Needs::Admin),
+    read_once("backup verify", "BackupVerification", Needs::Admin),
     destructive("backup delete", "BackupDeleted", Needs::Admin),
     read("backup status", "BackupStatus", Needs::Admin),
     destructive("backup allow-deletions", "DeletionsAllowed", Needs::Admin),
@@ -135,12 +138,11 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("config get", "Settings", Needs::Kafka),
     write("config set", "Settings", Needs::Kafka),
     read("config diff", "ConfigDiff", Needs::Kafka),
-    read("export", "ClusterFile", Needs::Kafka),
+    read_once("export", "ClusterFile", Needs::Kafka),
     read("diff", "Drift", Needs::Kafka),
     destructive("apply", "ItemList", Needs::Kafka),
     read("group list", "GroupList", Needs::Kafka),
     read("group describe", "Group", Needs::Kafka),
-    read("group lag", "GroupLagList", Needs::Kafka),
     write("group seek", "OffsetReset", Needs::Kafka),
     read("group export", "GroupOffsets", Needs::Kafka),
     destructive("group delete", "ItemList", Needs::Kafka),
@@ -148,15 +150,13 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("txn describe", "Transaction", Needs::Kafka),
     destructive("txn abort", "ItemList", Needs::Kafka),
     write("produce", "Produced", Needs::Kafka),
-    bare("consume", Needs::Kafka),
+    stream("consume", Needs::Kafka),
     bare("tui", Needs::Kafka),
-    read("cluster status", "ClusterStatus", Needs::Kafka),
-    read("cluster health", "Health", Needs::Kafka),
     write("cluster rolling-restart", "RollingRestart", Needs::Admin),
     write("cluster up", "LocalCluster", Needs::Nothing),
     write("cluster down", "LocalCluster", Needs::Nothing),
     destructive("cluster reset", "LocalCluster", Needs::Nothing),
-    bare("cluster logs", Needs::Nothing),
+    stream("cluster logs", Needs::Nothing),
     read("upgrade status", "UpgradeStatus", Needs::Admin),
     destructive("upgrade finalize", "UpgradeFinalized", Needs::Admin),
     read("migrate check", "MigrationReport", Needs::Kafka),
@@ -192,7 +192,6 @@ pub(crate) const COMMANDS: &[Entry] = &[
     write("context use", "Context", Needs::Nothing),
     write("context delete", "Context", Needs::Nothing),
     read("context validate", "ContextCheck", Needs::Nothing),
-    read("context prompt", "Context", Needs::Nothing),
     Entry {
         impact: Impact::Destructive,
         ..bare("api", Needs::Admin)
@@ -200,13 +199,12 @@ pub(crate) const COMMANDS: &[Entry] = &[
     bare("output-schema", Needs::Nothing),
     bare("help-json", Needs::Nothing),
     bare("completions", Needs::Nothing),
-    read("bundle create", "Bundle", Needs::Admin),
-    read("bundle analyze", "Diagnosis", Needs::Nothing),
+    read_once("bundle create", "Bundle", Needs::Admin),
     read("doctor", "Diagnosis", Needs::Kafka),
     read("journal", "Journal", Needs::Nothing),
     write("journal undo", "ItemList", Needs::Kafka),
     bare("man", Needs::Nothing),
-    read("version", "Version", Needs::Nothing),
+    read_once("version", "Version", Needs::Nothing),
 ];
 
 /// Generates the schema of an output kind.
@@ -252,7 +250,6 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Error", schema::<ErrorBody<'static>>),
     ("Explanation", schema::<explain::Explanation>),
     ("Group", schema::<group::GroupDescription>),
-    ("GroupLagList", schema::<group::GroupLagList>),
     ("GroupList", schema::<group::GroupList>),
     ("GroupOffsets", schema::<group::GroupOffsets>),
     ("Health", schema::<chronik_admin::v1::Health>),
@@ -261,7 +258,6 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Journal", schema::<journal::Journal>),
     ("Latency", schema::<explain::Latency>),
     ("LeaderChange", schema::<raft::LeaderChange>),
-    ("LeaderDistribution", schema::<leaders::LeaderDistribution>),
     ("LocalCluster", schema::<cluster::LocalCluster>),
     ("LogLevel", schema::<chronik_admin::v1::LogLevel>),
     ("MaintenanceList", schema::<node::MaintenanceList>),
@@ -274,7 +270,6 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("OffsetReset", schema::<group::OffsetReset>),
     ("OperationList", schema::<chronik_admin::v1::OperationList>),
     ("PlacementPlan", schema::<chronik_admin::v1::PlacementPlan>),
-    ("PlanDiff", schema::<rebalance::diff::PlanDiff>),
     ("Partition", schema::<partition::PartitionDescription>),
     ("PartitionList", schema::<partition::PartitionList>),
     ("PartitionRecovery", schema::<partition::PartitionRecovery>),
@@ -284,7 +279,6 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("QuotaList", schema::<chronik_admin::v1::QuotaList>),
     ("RaftHistory", schema::<chronik_admin::v1::RaftHistory>),
     ("RaftStatus", schema::<raft::RaftOutput<'static>>),
-    ("ReassignmentList", schema::<partition::ReassignmentList>),
     ("Record", schema::<consume::Record<'static>>),
     ("Resent", schema::<consume::Resent>),
     (
@@ -327,10 +321,8 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("TokenDeleted", schema::<chronik_admin::v1::TokenDeleted>),
     ("TokenList", schema::<chronik_admin::v1::TokenList>),
     ("TopClients", schema::<top::TopClients>),
-    ("TopGroups", schema::<top::TopGroups>),
     ("TopKeys", schema::<top::TopKeys>),
     ("TopPartitions", schema::<top::TopPartitions>),
-    ("TopTopics", schema::<top::TopTopics>),
     ("Topic", schema::<topic::TopicDescription>),
     ("TopicList", schema::<topic::TopicList>),
     ("Transaction", schema::<chronik_admin::v1::Transaction>),
@@ -350,6 +342,13 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Version", schema::<version::Version>),
 ];
 
+/// Looks up a command by its words, such as `topic list`.
+pub(crate) fn entry(path: &str) -> Option<&'static Entry> {
+    // `top` without a subject ranks the clients.
+    let path = if path == "top" { "top clients" } else { path };
+    COMMANDS.iter().find(|entry| entry.path == path)
+}
+
 /// Looks up an output kind by name, ignoring case.
 pub(crate) fn kind(name: &str) -> Option<(&'static str, MakeSchema)> {
     KINDS
@@ -361,6 +360,22 @@ pub(crate) fn kind(name: &str) -> Option<(&'static str, MakeSchema)> {
 const fn read(path: &'static str, kind: &'static str, needs: Needs) -> Entry {
     Entry {
         kind: Some(kind),
+        printing: Printing::Repeatable,
+        ..bare(path, needs)
+    }
+}
+
+/// A command that waits, writes a file or reads much data is not repeated.
+const fn read_once(path: &'static str, kind: &'static str, needs: Needs) -> Entry {
+    Entry {
+        printing: Printing::Once,
+        ..read(path, kind, needs)
+    }
+}
+
+const fn stream(path: &'static str, needs: Needs) -> Entry {
+    Entry {
+        printing: Printing::Stream,
         ..bare(path, needs)
     }
 }
@@ -368,14 +383,14 @@ const fn read(path: &'static str, kind: &'static str, needs: Needs) -> Entry {
 const fn write(path: &'static str, kind: &'static str, needs: Needs) -> Entry {
     Entry {
         impact: Impact::Write,
-        ..read(path, kind, needs)
+        ..read_once(path, kind, needs)
     }
 }
 
 const fn destructive(path: &'static str, kind: &'static str, needs: Needs) -> Entry {
     Entry {
         impact: Impact::Destructive,
-        ..read(path, kind, needs)
+        ..read_once(path, kind, needs)
     }
 }
 
@@ -385,6 +400,7 @@ const fn bare(path: &'static str, needs: Needs) -> Entry {
         kind: None,
         impact: Impact::Read,
         needs,
+        printing: Printing::Text,
     }
 }
 

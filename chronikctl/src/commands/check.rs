@@ -1,6 +1,7 @@
 //! `chronikctl check`: one line and one of four exit codes, as monitoring systems expect.
 
 use std::fmt;
+use std::time::Duration;
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::ClockRequest;
@@ -9,8 +10,9 @@ use serde::Serialize;
 
 use super::CommandOutput;
 use crate::args;
-use crate::cluster::{Poller, Want, lost_quorum};
+use crate::cluster::{Cluster, Poller, Want, groups, lost_quorum};
 use crate::diagnosis::MAX_LAG_MS;
+use crate::diagnosis::groups::find_undecided;
 use crate::diagnosis::measure::{Measurement, Metric, Value, measure, measure_clocks, parts};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Format, Printer, Report, Tone, print};
@@ -20,22 +22,18 @@ use crate::session::Session;
 pub(crate) struct Args {
     /// The metric to check
     metric: Metric,
-    /// Warning threshold, inclusive; by default any non-zero value, for disk 80, groups 1000, lag 5s, clock 500ms
+    /// Warning threshold, inclusive; by default any non-zero value, for disk 80, lag 5s, clock 500ms, for groups none
     #[arg(long, value_name = "VALUE", value_parser = Threshold::parse)]
     warn: Option<Threshold>,
-    /// Critical threshold, inclusive; by default any non-zero value, for disk 90, groups 10000, lag 30s, clock 1s
+    /// Critical threshold, inclusive; by default any non-zero value, for disk 90, lag 30s, clock 1s, for groups none
     #[arg(long, value_name = "VALUE", value_parser = Threshold::parse)]
     crit: Option<Threshold>,
-    /// Monitoring system to format the output for
-    #[arg(
-        short,
-        long,
-        value_name = "SYSTEM",
-        default_value = "nagios",
-        hide_possible_values = true,
-        help = "Output format: nagios, prometheus (for the textfile collector) or json"
-    )]
-    format: Monitor,
+    /// Watch for up to this long while there is no verdict on a consumer group that is behind
+    #[arg(long = "for", value_name = "TIME", default_value = "100s", value_parser = args::duration)]
+    duration: Duration,
+    /// Print metrics for Prometheus's textfile collector instead of a line for Nagios
+    #[arg(long)]
+    prometheus: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -47,14 +45,6 @@ enum Threshold {
 /// The name of this subcommand.
 pub(crate) const NAME: &str = "check";
 
-/// The monitoring system that consumes the output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Monitor {
-    Nagios,
-    Prometheus,
-    Json,
-}
-
 /// The measured value and the resulting status.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Check {
@@ -62,8 +52,8 @@ pub(crate) struct Check {
     status: Status,
     /// This and the thresholds are milliseconds for lag and clock.
     value: Option<u64>,
-    warn: u64,
-    crit: u64,
+    warn: Option<u64>,
+    crit: Option<u64>,
     message: String,
 }
 
@@ -79,29 +69,10 @@ enum Status {
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput, Failure> {
     let check = evaluate(session, args).await;
     let mut report = report(&check.0, &check.1);
-    match args.format {
-        Monitor::Nagios => Ok(report.into()),
-        Monitor::Prometheus => {
-            report.headlines = exposition(&check.1);
-            Ok(report.into())
-        }
-        Monitor::Json => {
-            // A closed pipe is not an error: the reader has read all it wants.
-            _ = print(&report.json());
-            Ok(CommandOutput::Printed(report.verdict))
-        }
+    if args.prometheus {
+        report.headlines = exposition(&check.1);
     }
-}
-
-impl Args {
-    /// Returns a printer in the requested format, for output other than this command's own result.
-    pub(crate) fn printer(&self, printer: &Printer) -> Printer {
-        let mut printer = printer.clone();
-        if self.format == Monitor::Json {
-            printer.format = Format::Json;
-        }
-        printer
-    }
+    Ok(report.into())
 }
 
 /// Reports why the check did not run, and returns its exit code: a monitoring system would read 2 as critical.
@@ -132,12 +103,15 @@ async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
     if let Err(message) = check_units(args) {
         return (String::new(), unknown(args, message));
     }
-    if warn > crit {
+    if let Some(warn) = warn
+        && let Some(crit) = crit
+        && warn > crit
+    {
         let message = format!("--warn {warn} is above --crit {crit}");
         return (String::new(), unknown(args, message));
     }
 
-    let (cluster_id, measurement) = match take_measurement(session, args.metric).await {
+    let (cluster_id, measurement) = match Box::pin(take_measurement(session, args)).await {
         Ok(measured) => measured,
         Err(failure) => {
             let failure = lost_quorum::explain_failure(session, failure).await;
@@ -145,9 +119,12 @@ async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
         }
     };
 
+    let verdict = measurement.verdict;
     let status = match measurement.value {
-        Value::Number(value) if value >= crit => Status::Critical,
-        Value::Number(value) if value >= warn => Status::Warning,
+        _ if verdict.is_some_and(|verdict| verdict.is_problem()) => Status::Critical,
+        Value::Number(value) if crit.is_some_and(|crit| value >= crit) => Status::Critical,
+        _ if verdict.is_some_and(|verdict| verdict.needs_attention()) => Status::Warning,
+        Value::Number(value) if warn.is_some_and(|warn| value >= warn) => Status::Warning,
         Value::TooHigh => Status::Warning,
         Value::Number(_) | Value::Normal if measurement.gap.is_none() => Status::Ok,
         _ => Status::Unknown,
@@ -192,11 +169,14 @@ fn check_units(args: &Args) -> Result<(), String> {
     Ok(())
 }
 
-fn thresholds(args: &Args) -> (u64, u64) {
+fn thresholds(args: &Args) -> (Option<u64>, Option<u64>) {
+    let warn = args.warn.map(Threshold::value);
+    let crit = args.crit.map(Threshold::value);
     let (default_warn, default_crit) = match args.metric {
         Metric::Disk => (80, 90),
         Metric::Lag => (MAX_LAG_MS, 30_000),
-        Metric::Groups => (1_000, 10_000),
+        // No number of records is too many for every group, so the verdicts decide.
+        Metric::Groups => return (warn, crit),
         Metric::Clock => (500, 1_000),
         Metric::Raft
         | Metric::Partitions
@@ -205,18 +185,16 @@ fn thresholds(args: &Args) -> (u64, u64) {
         | Metric::UnderReplicated => (1, 1),
     };
 
-    let warn = args.warn.map(Threshold::value);
-    let crit = args
-        .crit
-        .map_or(default_crit.max(warn.unwrap_or(0)), Threshold::value);
-    (warn.unwrap_or(default_warn.min(crit)), crit)
+    let crit = crit.unwrap_or(default_crit.max(warn.unwrap_or(0)));
+    (Some(warn.unwrap_or(default_warn.min(crit))), Some(crit))
 }
 
 /// Returns the cluster's id with the measurement.
 async fn take_measurement(
     session: &Session,
-    metric: Metric,
+    args: &Args,
 ) -> Result<(String, Measurement), Failure> {
+    let metric = args.metric;
     let mut poller = Poller::new(session);
     let has_admin = poller.uses_admin().await?;
     if has_admin && matches!(metric, Metric::Clock) {
@@ -230,8 +208,28 @@ async fn take_measurement(
         return Ok((clocks.cluster_id, measurement));
     }
 
-    let cluster = poller.refresh(&Want::of(parts(metric, has_admin))).await?;
+    let want = Want::of(parts(metric, has_admin));
+    poller.refresh(&want).await?;
+    if matches!(metric, Metric::Groups) {
+        groups::watch(&mut poller, &want, args.duration, find_open_question).await?;
+    }
+
+    let cluster = poller.cluster();
     Ok((cluster.id.clone(), measure(cluster, metric)))
+}
+
+/// Once a group has a problem, no other can make the result worse.
+fn find_open_question(cluster: &Cluster) -> Option<String> {
+    if cluster
+        .groups
+        .rows
+        .iter()
+        .any(|row| row.status().is_problem())
+    {
+        return None;
+    }
+    let undecided = find_undecided(cluster)?;
+    Some(format!("consumer group {}", undecided.group))
 }
 
 /// Formats the result for Prometheus: the value, and the status as its exit code.
@@ -276,7 +274,9 @@ fn report(cluster_id: &str, check: &Check) -> Report {
     };
     let name = check.metric.name();
     let data = check.value.map_or_else(String::new, |value| {
-        format!(" | {name}={value};{};{}", check.warn, check.crit)
+        let [warn, crit] = [check.warn, check.crit]
+            .map(|limit| limit.map_or_else(String::new, |limit| limit.to_string()));
+        format!(" | {name}={value};{warn};{crit}")
     });
     // To Nagios, a bar in the name of a group would begin the performance data.
     let message = check.message.replace('|', r"\u007c");

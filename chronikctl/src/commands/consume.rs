@@ -7,7 +7,7 @@ mod selection;
 mod signals;
 mod stale;
 
-use chronik_admin::Code;
+use chronik_admin::{Code, Override};
 use clap::builder::NonEmptyStringValueParser;
 use regex_lite::Regex;
 use tokio::time::timeout;
@@ -18,7 +18,7 @@ use self::render::{Renderer, Template};
 use self::selection::Selection;
 use self::signals::StopSignals;
 use super::CommandOutput;
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change;
 use crate::cluster::kafka::lookup::{Offsets, partitions_on};
 use crate::exit::Failure;
@@ -32,44 +32,53 @@ use crate::session::Session;
 pub(crate) use self::render::Record;
 pub(crate) use self::resend::Resent;
 
+const REPLAY: &str = "Replay";
+const CONSISTENCY: &str = "Consistency";
+
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct Args {
     /// The topic
     topic: String,
     /// Only records with exactly this key; searches all partitions, and exits 10 if there is none
     #[arg(short, long)]
     key: Option<String>,
-    /// Only records whose key, value or a header (as NAME=VALUE) matches; exits 10 if there is none
+    /// Only records whose key, value or a header matches; a header is NAME=VALUE. Exits 10 if there is none
     #[arg(long, value_name = "REGEX", value_parser = Regex::new)]
     grep: Option<Regex>,
     /// Only records for which this jq expression is true, such as '.value.total > 100'; exits 10 if there is none. It sees
     /// the decoded .key and .value, .headers.NAME, .partition, .offset, .timestamp, .timestamp_ms, and .error if decoding failed
-    #[arg(long = "where", value_name = "JQ", aliases = ["filter", "jq"], conflicts_with = "group")]
+    #[arg(
+        long = "where",
+        value_name = "JQ",
+        alias = "jq",
+        conflicts_with = "group"
+    )]
     condition: Option<String>,
     /// Only these partitions
-    #[arg(short, long, value_name = "NUMBER,..", value_delimiter = ',')]
+    #[arg(long = "partition", value_name = "NUMBER,..", value_delimiter = ',')]
     partitions: Vec<i32>,
-    /// Where to start: start, end, an offset, an age such as 10m, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
+    /// Where to start: start, end, an offset, an age such as 10m, or a time; a time is written as 2026-11-21T18:55:40Z or @EPOCH_MS
     #[arg(long, value_name = "POSITION", default_value = "start", value_parser = LogPosition::parse)]
     from: LogPosition,
-    /// Start this many offsets before the end of each partition
+    /// Start this many offsets before the end; each partition counts by itself
     #[arg(long, value_name = "COUNT", conflicts_with = "from")]
     last: Option<u32>,
-    /// Stop before this position, written as for --from, instead of at the current end
+    /// Stop before this position; it is written as for --from, and is the current end by default
     #[arg(long, value_name = "POSITION", conflicts_with = "follow", value_parser = LogPosition::parse)]
     until: Option<LogPosition>,
     /// Only the records at these partitions and offsets, such as 0:17,2:100-199
-    #[arg(long, value_name = "PARTITION:OFFSET,..", value_parser = OffsetSet::parse,
+    #[arg(long, value_name = "PARTITION:OFFSET,..", value_parser = OffsetSet::parse, help_heading = REPLAY,
           conflicts_with_all = ["partitions", "from", "last", "until", "follow", "group"])]
     records: Option<OffsetSet>,
     /// Stop after printing this many records
-    #[arg(short = 'n', long, value_name = "COUNT")]
+    #[arg(short = 'n', long = "limit", value_name = "COUNT")]
     count: Option<u64>,
     /// Wait for new records at the end
     #[arg(short, long)]
     follow: bool,
     /// Whether to print the records of transactions that are open or aborted
-    #[arg(long, value_enum, default_value = "read-committed")]
+    #[arg(long, value_enum, default_value = "read-committed", help_heading = CONSISTENCY)]
     isolation: Isolation,
     /// Join this consumer group and commit what was read; --from applies only where it has no committed offset
     #[arg(short, long, conflicts_with_all = ["partitions", "last", "key", "grep"])]
@@ -77,20 +86,20 @@ pub(crate) struct Args {
     /// Print each record as this template: %t topic, %p partition, %o offset, %k key, %v value, %h headers as
     /// NAME=VALUE pairs, %d time, %T epoch ms, %K and %V sizes, %%, \n, \t, \{. A pipe or file gets the exact bytes,
     /// unless they were decoded
-    #[arg(long, value_name = "TEMPLATE", value_parser = Template::parse)]
+    #[arg(long, value_name = "TEMPLATE", value_parser = Template::parse, help_heading = "Formats")]
     format: Option<Template>,
     /// Read this node's replicas instead of the leaders, which works without a quorum; needs --stale
-    #[arg(long, value_name = "ID", requires = "stale", conflicts_with_all = ["group", "follow", "resend_to"])]
+    #[arg(long = "node", value_name = "NODE", requires = "stale", help_heading = CONSISTENCY, conflicts_with_all = ["group", "follow", "resend_to"])]
     from_node: Option<i32>,
-    /// Accept that the replicas of --from-node may lack the newest records
-    #[arg(long, requires = "from_node", conflicts_with_all = ["group", "follow", "resend_to"])]
+    /// Accept that the replicas of --node may lack the newest records
+    #[arg(long, requires = "from_node", help_heading = CONSISTENCY, conflicts_with_all = ["group", "follow", "resend_to"])]
     stale: bool,
     /// Replay the selected records to this topic instead of printing them: copies keys, values and headers byte for byte, and adds the header chronik.resent-from
-    #[arg(long, value_name = "TOPIC", aliases = ["replay-to", "copy-to"], value_parser = NonEmptyStringValueParser::new(),
+    #[arg(long, value_name = "TOPIC", aliases = ["replay-to", "copy-to"], value_parser = NonEmptyStringValueParser::new(), help_heading = REPLAY,
           conflicts_with_all = ["group", "follow", "format"])]
     resend_to: Option<String>,
     /// With --resend-to: send each record to the partition with the same number, instead of choosing one by its key
-    #[arg(long, requires = "resend_to")]
+    #[arg(long, requires = "resend_to", help_heading = REPLAY)]
     keep_partition: bool,
     /// With --resend-to: exit 12 unless the source has this id. The dashboard passes that of the marked messages
     #[arg(long, value_name = "UUID", requires = "resend_to", hide = true, value_parser = Uuid::parse_str)]

@@ -4,11 +4,13 @@
 //! bundle gives the same findings. Otherwise it examines what the Kafka protocol tells.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_admin::FindingCode;
 
 use crate::args::duration;
+use crate::cluster::admin::archive;
 use crate::cluster::admin::collect::collect;
 use crate::cluster::admin::evidence::{Evidence, Gap};
 use crate::cluster::{Part, Poller, Want};
@@ -20,12 +22,19 @@ use crate::views::diagnosis::render;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// A file from `bundle create`, to examine instead of the cluster
+    #[arg(value_name = "BUNDLE", conflicts_with = "since")]
+    bundle: Option<PathBuf>,
     /// How far back to examine Chronik's events and logged warnings; defaults to one day
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
 }
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    if let Some(file) = &args.bundle {
+        return examine_file(file);
+    }
+
     let mut poller = Poller::new(session);
     if poller.uses_admin().await? {
         return examine_bundle(session, args).await;
@@ -41,6 +50,21 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     ]);
     let cluster = poller.refresh(&want).await?;
     Ok(render("live", cluster))
+}
+
+/// Contacts no node.
+fn examine_file(file: &Path) -> Result<Report, Failure> {
+    let path = file.display();
+    let hint = "chronikctl bundle create";
+    let files = archive::read(file)
+        .map_err(|error| Failure::usage(format!("cannot read {path}: {error}")).hint(hint))?;
+    if !files.contains_key("manifest.json") {
+        let message = format!("{path} is not a support bundle: it has no manifest");
+        return Err(Failure::usage(message).hint(hint));
+    }
+
+    let evidence = Evidence::read(&files);
+    Ok(render(&path.to_string(), &evidence.into_cluster()))
 }
 
 async fn examine_bundle(session: &Session, args: &Args) -> Result<Report, Failure> {

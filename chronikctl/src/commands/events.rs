@@ -24,14 +24,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
     /// Only these kinds
-    #[arg(long, value_name = "KIND,..", value_delimiter = ',')]
+    #[arg(long = "only", value_name = "KIND,..", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(EVENT_KINDS), ignore_case = true)]
     kind: Vec<String>,
     /// Only this Raft group: meta, or TOPIC/PARTITION
-    #[arg(short, long, value_name = "RAFT_GROUP")]
+    #[arg(value_name = "RAFT_GROUP")]
     group: Option<String>,
     /// Stop after this many events
-    #[arg(short = 'n', long, value_name = "COUNT")]
+    #[arg(short = 'n', long = "limit", value_name = "COUNT")]
     count: Option<usize>,
     /// Stop after this long
     #[arg(long = "for", value_name = "TIME", value_parser = duration)]

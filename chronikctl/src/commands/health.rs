@@ -1,3 +1,3 @@
-//! `chronikctl health`, which `cluster health` and `wait healthy` share.
+//! `chronikctl health`, whose report `wait healthy` shares.
 
 pub(crate) use crate::views::health::{Args, run};

@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use chronik_records::{BatchBuilder, Compression, Header};
 
-use self::input::{Encoders, Input, InputRecord, Uncommitted};
+use self::input::{DumpRecords, Encoders, Input, InputRecord};
 use super::CommandOutput;
 use crate::change;
 use crate::clock;
@@ -44,7 +44,7 @@ pub(crate) struct Args {
     #[arg(short = 'z', long, value_name = "CODEC", default_value = "none")]
     compression: Codec,
     /// The partition; by default chosen by key, or round-robin without a key
-    #[arg(short, long, value_name = "NUMBER")]
+    #[arg(long, value_name = "NUMBER")]
     partition: Option<i32>,
     /// Read this file instead of standard input
     #[arg(long, value_name = "FILE")]
@@ -52,12 +52,9 @@ pub(crate) struct Args {
     /// Each line is a record as `consume -o jsonl` prints it: value, and optionally key, headers, timestamp_ms, partition
     #[arg(long, group = "keys")]
     json: bool,
-    /// The input is an export of `chronik-server wal dump`; records keep key, headers, time and partition
-    #[arg(long, group = "keys", requires = "uncommitted")]
-    from_dump: bool,
-    /// What to do with exported records that are not known to be committed
-    #[arg(long, value_name = "ACTION", requires = "from_dump")]
-    uncommitted: Option<Uncommitted>,
+    /// The input is an export of `chronik-server wal dump`, of which these records are sent; they keep key, headers, time and partition
+    #[arg(long, value_name = "WHICH", group = "keys")]
+    from_dump: Option<DumpRecords>,
     /// The context's name, to produce to a protected context in scripts
     #[arg(long, value_name = "CONTEXT")]
     confirm: Option<String>,

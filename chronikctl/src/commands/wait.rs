@@ -27,8 +27,10 @@ pub(crate) enum Wait {
     )]
     CaughtUp(OfGroups),
     /// Waits until the cluster is healthy
-    #[command(after_help = "Examples:\n  chronikctl wait healthy --within 1m")]
-    Healthy(Within),
+    #[command(
+        after_help = "Examples:\n  chronikctl wait healthy --within 1m\n  chronikctl wait healthy --expect-nodes 3"
+    )]
+    Healthy(Healthy),
     /// Waits until all reassignments of an operation are complete
     #[command(after_help = "Examples:\n  chronikctl wait operation 4711 --within 1h")]
     Operation(operation::WaitArgs),
@@ -48,6 +50,14 @@ pub(crate) struct OfGroups {
     /// meta, TOPIC/PARTITION, or a Raft group ID; all Raft groups if none is given
     #[arg(value_name = "RAFT_GROUP")]
     group: Option<String>,
+    #[command(flatten)]
+    within: Within,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Healthy {
+    #[command(flatten)]
+    criteria: health::Args,
     #[command(flatten)]
     within: Within,
 }
@@ -75,8 +85,7 @@ pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Report, Failur
             wait_for(session, group, Condition::IsCaughtUp, &args.within).await
         }
         Wait::Healthy(args) => {
-            let args = health::Args::waiting(args.within);
-            health::run(session, &args).await
+            health::await_healthy(session, &args.criteria, args.within.within).await
         }
         Wait::Operation(args) => operation::wait(session, args).await,
     }

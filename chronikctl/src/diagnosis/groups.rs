@@ -8,6 +8,8 @@ use super::{Finding, Subject};
 use crate::cluster::Cluster;
 use crate::output::{operand, plural};
 
+/// A group without a verdict is no cause for alarm while it is less than this far behind, since no rule would fire yet.
+const HARMLESS_LAG_MS: u64 = 90_000;
 /// Maximum number of partitions of one group with a finding of their own.
 const MAX_PARTITION_FINDINGS: usize = 10;
 
@@ -45,11 +47,27 @@ pub(crate) fn findings(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
+/// Returns a group whose records have waited, or may have, and on which there is no verdict yet.
+pub(crate) fn find_undecided(cluster: &Cluster) -> Option<&GroupLag> {
+    cluster.groups.rows.iter().find(|row| {
+        let is_harmless = row.lag == 0 || row.lag_ms.is_some_and(|ms| ms < HARMLESS_LAG_MS);
+        row.status() == Status::Watching && row.unknown == 0 && !is_harmless
+    })
+}
+
 /// Returns the findings about one group, down to its partitions.
 pub(crate) fn explain(group: &Group) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(mut finding) = check_verdict(&group.summarize(), "the group") {
-        if finding.kind() == FindingCode::NoActiveMembers {
+        if let Some(topic) = find_abandoned_topic(group) {
+            let command = format!(
+                "chronikctl group delete --topic {topic} {}",
+                operand(&group.group)
+            );
+            finding = finding
+                .advise("if it is no longer meant to read that topic, delete its offsets there")
+                .next(command);
+        } else if finding.kind() == FindingCode::NoActiveMembers {
             finding = finding.advise("start its consumers");
         } else if finding.next.is_empty() {
             finding = finding.next(format!(
@@ -86,7 +104,27 @@ pub(crate) fn explain(group: &Group) -> Vec<Finding> {
             operand(&group.group)
         )));
     }
+    if findings.is_empty()
+        && let Some(verdict) = &group.verdict
+        && verdict.status() == Status::Idle
+    {
+        let message = format!(
+            "only new records would tell whether the group is healthy: {}",
+            verdict.message
+        );
+        findings.push(Finding::new(FindingCode::ConsumerUndecided, message));
+    }
     findings
+}
+
+/// Returns a topic that none of the members reads, if that is all that is wrong with the group.
+fn find_abandoned_topic(group: &Group) -> Option<&str> {
+    if group.status() != Status::Stopped || group.members.is_empty() {
+        return None;
+    }
+    let mut topics = group.offsets.chunk_by(|a, b| a.topic == b.topic);
+    let abandoned = topics.find(|offsets| offsets.iter().all(|offset| offset.member.is_none()))?;
+    Some(&abandoned[0].topic)
 }
 
 fn point_to(finding: Finding, row: &GroupLag) -> Finding {
@@ -97,8 +135,8 @@ fn point_to(finding: Finding, row: &GroupLag) -> Finding {
 
 fn check_offset_ranges(row: &GroupLag, subject: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
-    // A group is fine if only transaction markers were deleted.
-    if row.below_start > 0 && row.status() != Status::Ok {
+    // A group has missed nothing if only transaction markers were deleted, or records of a topic that it no longer reads.
+    if row.below_start > 0 && row.status() == Status::DataLost {
         let partitions = plural(row.below_start, "partition");
         let message = format!(
             "{subject} missed records: they were deleted from {partitions} before it consumed them"
@@ -129,14 +167,15 @@ fn check_verdict(row: &GroupLag, subject: &str) -> Option<Finding> {
             FindingCode::NoActiveMembers,
             "no longer reads all of its partitions",
         ),
-        Status::NoCommits if verdict.is_problem => {
-            (FindingCode::ConsumerNoCommits, "does not commit")
-        }
-        Status::NoCommits => (FindingCode::ConsumerNotCommittedYet, "lacks a commit"),
+        Status::NoCommits => (
+            FindingCode::ConsumerNoCommits,
+            "has not been seen to commit",
+        ),
+        Status::Behind => (FindingCode::ConsumerBehind, "is behind"),
         Status::Stalled => (FindingCode::ConsumerStalled, "is stalled"),
         Status::Slow => (FindingCode::ConsumerSlow, "is too slow"),
         Status::Skewed => (FindingCode::ConsumerSkewed, "is skewed"),
-        Status::Ok => return None,
+        Status::Idle | Status::Ok => return None,
         Status::Stopped | Status::Watching | Status::DataLost | Status::AtRisk => {
             if row.members > 0 || row.lag == 0 || is_consuming {
                 return None;

@@ -1,6 +1,7 @@
 //! Reduces a cluster to one number that a monitoring system can compare with its thresholds.
 
 use chronik_admin::FindingCode;
+use chronik_admin::lag::Status;
 use chronik_admin::v1::{Clocks, RaftStatus};
 use clap::ValueEnum;
 use schemars::JsonSchema;
@@ -8,6 +9,7 @@ use serde::Serialize;
 
 use super::META;
 use super::general::{check_quorum, partition_states, responds};
+use super::groups::find_undecided;
 use crate::cluster::{Cluster, Disk, Node, NodeId, NodeState, Part, Why};
 use crate::output::{duration_ms, listed, plural};
 
@@ -18,7 +20,7 @@ pub(crate) enum Metric {
     Raft,
     /// Leaderless or under-replicated partitions
     Partitions,
-    /// Lag in records of the consumer group that is furthest behind
+    /// The worst verdict on a consumer group; thresholds apply to the largest lag in records
     Groups,
     /// Usage of the fullest disk, in percent
     Disk,
@@ -49,6 +51,8 @@ pub(crate) struct Measurement {
     pub(crate) message: String,
     /// What should have been measured and was not. The true value may be higher, so the result cannot be OK.
     pub(crate) gap: Option<String>,
+    /// The worst verdict on a consumer group, which counts whatever the thresholds are.
+    pub(crate) verdict: Option<Status>,
 }
 
 impl Metric {
@@ -65,6 +69,7 @@ impl Measurement {
             value,
             message: message.into(),
             gap: None,
+            verdict: None,
         }
     }
 
@@ -201,14 +206,32 @@ fn find_worst_consumer_lag(cluster: &Cluster) -> Measurement {
     let mut measurement = match groups.rows.iter().max_by_key(|row| row.lag) {
         Some(worst) if worst.lag > 0 => {
             let message = format!(
-                "consumer group {} lags by {} records",
-                worst.group, worst.lag
+                "the largest lag is {}, in consumer group {}",
+                plural(worst.lag, "record"),
+                worst.group
             );
             Measurement::new(Value::Number(worst.lag), message)
         }
         _ => Measurement::new(Value::Number(0), "no consumer group has lag"),
     };
 
+    if let Some(worst) = groups.rows.iter().min_by_key(|row| row.status())
+        && let Some(verdict) = &worst.verdict
+        && !matches!(worst.status(), Status::Watching | Status::Ok)
+    {
+        measurement.verdict = Some(worst.status());
+        measurement.message = format!(
+            "consumer group {} is {}: {}; {}",
+            worst.group, verdict.status, verdict.message, measurement.message
+        );
+    }
+
+    if let Some(row) = find_undecided(cluster) {
+        measurement.gap = Some(format!(
+            "there is no verdict yet on consumer group {}",
+            row.group
+        ));
+    }
     if let Some(row) = groups.rows.iter().find(|row| row.unknown > 0) {
         measurement.gap = Some(format!(
             "the lag of consumer group {} is not fully known",

@@ -3,7 +3,7 @@
 use chronik_admin::FindingCode;
 use chronik_admin::v1::{RaftGroup, RaftView};
 
-use crate::output::duration_ms;
+use crate::output::{bytes, duration_ms};
 
 /// Under load a healthy follower lacks the newest entries, so a shorter lag is no evidence.
 const IN_FLIGHT_MS: u64 = 1_000;
@@ -49,6 +49,18 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
                 ))
             };
             group.views.iter().filter_map(damage).collect()
+        }
+        FindingCode::ReplicasIncomplete => {
+            let lacking = group.views.iter().filter(|view| view.backfill_bytes > 0);
+            lacking
+                .map(|view| {
+                    format!(
+                        "node {} lacks about {}",
+                        view.node_id,
+                        bytes(view.backfill_bytes)
+                    )
+                })
+                .collect()
         }
         FindingCode::DataLost => {
             let ranges = group.views.iter().flat_map(|view| &view.damaged_ranges);

@@ -87,7 +87,10 @@ fn codes(cluster: &Cluster) -> Vec<String> {
 
 fn failed_checks(cluster: &Cluster, node: u64) -> Vec<&'static str> {
     let reasons = restart::check(cluster, node).reasons;
-    reasons.into_iter().map(|reason| reason.check).collect()
+    reasons
+        .into_iter()
+        .map(|reason| reason.check.name())
+        .collect()
 }
 
 #[test]
@@ -235,7 +238,7 @@ fn a_reassignment_on_kafka_counts_on_its_new_replica_and_not_on_a_node_in_mainte
 
     cluster.nodes[2].maintenance_ms = Some(0);
     let reasons = restart::check_reassignments(&cluster, &moves);
-    assert_eq!(reasons[0].check, "MAINTENANCE");
+    assert_eq!(reasons[0].check.name(), "MAINTENANCE");
 }
 
 #[test]

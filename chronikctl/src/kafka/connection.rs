@@ -19,6 +19,7 @@ pub(super) struct Connection {
     address: String,
     /// The cluster that has responded at this address.
     cluster_id: String,
+    client_id: String,
     inner: AsyncConnection,
     versions: BrokerVersions,
     timeouts: Timeouts,
@@ -37,10 +38,11 @@ impl Connection {
     pub(super) async fn open(
         address: &str,
         cluster_id: &str,
+        client_id: &str,
         timeouts: Timeouts,
         login: &Login,
     ) -> Result<(Connection, MetadataResponse), Failure> {
-        let mut connection = Connection::handshake(address, timeouts, login).await?;
+        let mut connection = Connection::handshake(address, client_id, timeouts, login).await?;
         let no_topics = MetadataRequest::default().with_topics(Some(Vec::new()));
         let metadata = connection.exchange(&no_topics, timeouts.call).await;
         let metadata = metadata.map_err(|failure| connection.explain_first_failure(failure))?;
@@ -60,13 +62,14 @@ impl Connection {
     /// Connects, logs in, and asks the broker for its versions.
     async fn handshake(
         address: &str,
+        client_id: &str,
         timeouts: Timeouts,
         login: &Login,
     ) -> Result<Connection, Failure> {
         let connector = login.connector(Port::Kafka)?;
         let opened = Box::pin(AsyncConnection::open_with(
             address,
-            CTL_CLIENT_ID,
+            client_id,
             timeouts.connect,
             &connector,
         ))
@@ -92,6 +95,7 @@ impl Connection {
         Ok(Connection {
             address: address.to_owned(),
             cluster_id: String::new(),
+            client_id: client_id.to_owned(),
             inner,
             versions,
             timeouts,
@@ -111,8 +115,13 @@ impl Connection {
         if self.login.connector(Port::Kafka)?.credentials().sasl
             != self.connector.credentials().sasl
         {
-            let opening =
-                Connection::open(&self.address, &self.cluster_id, self.timeouts, &self.login);
+            let opening = Connection::open(
+                &self.address,
+                &self.cluster_id,
+                &self.client_id,
+                self.timeouts,
+                &self.login,
+            );
             let (reopened, _) = Box::pin(opening).await?;
             *self = reopened;
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_admin::client::Timeouts;
-use chronik_admin::{ADMIN_ADDRESS_TAG, Code, FEATURE_NAME, OBSERVERS_TAG};
+use chronik_admin::{ADMIN_ADDRESS_TAG, CTL_CLIENT_ID, Code, FEATURE_NAME, OBSERVERS_TAG};
 use chronik_client::{metadata_request, millis};
 use chronik_context::{Login, Port};
 use chronik_security::tls::names_refusal;
@@ -30,6 +30,7 @@ pub(crate) use errors::{check, is_retriable, outcome, rejection};
 
 /// A client for one cluster, using the Kafka protocol.
 pub(crate) struct Kafka {
+    client_id: String,
     timeouts: Timeouts,
     login: Login,
     /// Connection to the broker that responded first.
@@ -63,13 +64,14 @@ impl Kafka {
         timeouts: Timeouts,
         login: &Login,
     ) -> Result<Kafka, Failure> {
-        Kafka::connect_to_cluster(bootstrap, "", timeouts, login).await
+        Kafka::connect_to_cluster(bootstrap, "", CTL_CLIENT_ID, timeouts, login).await
     }
 
     /// Passes over the brokers of other clusters, unless the id is empty.
     pub(crate) async fn connect_to_cluster(
         bootstrap: &[String],
         cluster_id: &str,
+        client_id: &str,
         timeouts: Timeouts,
         login: &Login,
     ) -> Result<Kafka, Failure> {
@@ -79,7 +81,7 @@ impl Kafka {
             let address = address.clone();
             async move {
                 sleep(STAGGER * u32::try_from(index).unwrap_or(u32::MAX)).await;
-                Connection::open(&address, cluster_id, timeouts, login).await
+                Connection::open(&address, cluster_id, client_id, timeouts, login).await
             }
         };
         let mut attempts: FuturesUnordered<_> = bootstrap.iter().enumerate().map(attempt).collect();
@@ -89,6 +91,7 @@ impl Kafka {
             match outcome {
                 Ok((any, metadata)) => {
                     let mut kafka = Kafka {
+                        client_id: client_id.to_owned(),
                         timeouts,
                         login: login.clone(),
                         any: Box::new(any),
@@ -264,8 +267,14 @@ impl Kafka {
             let message = format!("broker {node} is not in the cluster's metadata");
             Failure::new(Code::Unreachable, message)
         })?;
-        let (connection, _) =
-            Connection::open(address, &self.cluster_id, self.timeouts, &self.login).await?;
+        let (connection, _) = Connection::open(
+            address,
+            &self.cluster_id,
+            &self.client_id,
+            self.timeouts,
+            &self.login,
+        )
+        .await?;
         Ok(connection)
     }
 
@@ -275,9 +284,14 @@ impl Kafka {
         addresses.retain(|address| !self.bootstrap.contains(address));
         addresses.extend_from_slice(&self.bootstrap);
 
-        let reconnected =
-            Kafka::connect_to_cluster(&addresses, &self.cluster_id, self.timeouts, &self.login)
-                .await?;
+        let reconnected = Kafka::connect_to_cluster(
+            &addresses,
+            &self.cluster_id,
+            &self.client_id,
+            self.timeouts,
+            &self.login,
+        )
+        .await?;
         self.any = reconnected.any;
         self.admin_address = reconnected.admin_address;
         Ok(())

@@ -18,6 +18,7 @@ impl Paint {
             Tone::Dim => "2",
             Tone::Strong => "1",
             Tone::Accent => "36",
+            Tone::Literal => "35",
         };
         if self.is_on && !text.is_empty() {
             format!("\x1b[{code}m{text}\x1b[0m")

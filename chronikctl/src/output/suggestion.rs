@@ -17,9 +17,7 @@ const CLUSTER_COMMANDS: &[&str] = &[
     "can-i",
     "cert reload",
     "check",
-    "cluster health",
     "cluster rolling-restart",
-    "cluster status",
     "config",
     "consume",
     "context show",
@@ -52,7 +50,6 @@ const CLUSTER_COMMANDS: &[&str] = &[
     "txn",
     "upgrade",
     "user",
-    "version",
     "wait",
     "whoami",
 ];

@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::Field;
 use super::codec::Mismatch;
 use super::codec::json::{Json, quote};
+use super::codec::json_schema::JsonValidator;
 use super::format::{DataFormat, Side};
 use super::registry::{Registry, missing_registry};
 use super::schema::RecordType;
@@ -19,6 +20,8 @@ pub(crate) struct Encoder {
     encoding: Encoding,
     /// The schema id in front of each payload, if the schema is from a registry.
     frame: Vec<u8>,
+    /// Only for a JSON Schema. Avro and Protobuf cannot encode a value that violates their schema.
+    validator: Option<JsonValidator>,
 }
 
 #[derive(Default)]
@@ -39,6 +42,7 @@ impl Encoder {
         timeout: Duration,
     ) -> Result<Encoder, Failure> {
         let mut frame = Vec::new();
+        let mut validator = None;
         let encoding = match DataFormat::of_topic(context, topic, side)? {
             DataFormat::Auto | DataFormat::Text => Encoding::Raw,
             DataFormat::Hex => Encoding::Hex,
@@ -55,10 +59,17 @@ impl Encoder {
                 let name = schema.unwrap_or_else(|| format!("{topic}-{}", side.name()));
                 let found = registry.find_type(&name, message.as_deref())?;
                 frame = found.record_type.frame(found.id);
+                if matches!(found.record_type, RecordType::Json) {
+                    validator = Some(registry.find_validator(found.id)?);
+                }
                 Encoding::Schema(found.record_type)
             }
         };
-        Ok(Encoder { encoding, frame })
+        Ok(Encoder {
+            encoding,
+            frame,
+            validator,
+        })
     }
 
     /// Whether the input is a decoded value, rather than another notation for the bytes.
@@ -100,7 +111,11 @@ impl Encoder {
                 Ok(uuid.as_bytes().to_vec())
             }
             Encoding::Schema(record_type) => {
-                Ok([self.frame.clone(), record_type.encode(json)?].concat())
+                let payload = record_type.encode(json)?;
+                if let Some(validator) = &self.validator {
+                    validator.check(&payload)?;
+                }
+                Ok([self.frame.clone(), payload].concat())
             }
         }
     }

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::codec::Mismatch;
 use super::codec::avro::AvroSchema;
+use super::codec::json_schema::JsonValidator;
 use super::codec::protobuf::{self, Imports};
 use super::schema::{MAX_SOURCE_BYTES, RecordType, Schema, SchemaId};
 use crate::exit::Failure;
@@ -141,11 +142,21 @@ impl Registry {
         name: &str,
         message: Option<&str>,
     ) -> Result<RegisteredType, Failure> {
-        self.load_type(name, message).map_err(|error| match error {
-            SchemaError::Registry(failure) => failure,
-            SchemaError::Unusable(reason) => Failure::usage(format!("cannot use the schema {name}: {reason}"))
-                .hint("name a schema that is already registered, as registry:SUBJECT or registry:ID; add #TYPE for Protobuf"),
-        })
+        self.load_type(name, message)
+            .map_err(|error| explain_unusable(name, error))
+    }
+
+    /// Compiles the JSON Schema with this id, which only a producer needs.
+    pub(super) fn find_validator(&mut self, id: i32) -> Result<JsonValidator, Failure> {
+        let id = id.to_string();
+        self.load_validator(&id)
+            .map_err(|error| explain_unusable(&id, error))
+    }
+
+    fn load_validator(&mut self, id: &str) -> Result<JsonValidator, SchemaError> {
+        let mut stored = self.fetch(&["schemas", "ids", id])?;
+        let references = self.fetch_references(&mut stored)?;
+        Ok(JsonValidator::compile(&stored.schema, references)?)
     }
 
     fn load_type(
@@ -273,6 +284,14 @@ impl Registry {
                 Err(SchemaError::Registry(failure))
             }
         }
+    }
+}
+
+fn explain_unusable(name: &str, error: SchemaError) -> Failure {
+    match error {
+        SchemaError::Registry(failure) => failure,
+        SchemaError::Unusable(reason) => Failure::usage(format!("cannot use the schema {name}: {reason}"))
+            .hint("name a schema that is already registered, as registry:SUBJECT or registry:ID; add #TYPE for Protobuf"),
     }
 }
 

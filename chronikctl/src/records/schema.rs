@@ -85,7 +85,7 @@ impl<'a> Framed<'a> {
     }
 }
 
-/// What a registry stores under one id. A JSON Schema is not kept, since records are not validated against it.
+/// What a registry stores under one id. A JSON Schema is not kept, since JSON can be read without it.
 #[derive(Clone)]
 pub(super) enum Schema {
     Avro(Arc<AvroSchema>),

@@ -17,7 +17,7 @@ pub(crate) enum Action {
         title: String,
         /// The subcommand and its options.
         words: Vec<String>,
-        /// The topic, consumer group or transactional id, whose name may look like an option.
+        /// The topic, partition, consumer group or transactional id, whose name may look like an option.
         name: Option<String>,
     },
     /// On the command line this takes two commands and a file.
@@ -153,17 +153,11 @@ pub(super) fn cancel(operation: &Operation) -> Choice {
     )
 }
 
-/// The option that selects a Raft group.
-fn group_option(name: &str) -> String {
-    let separator = if name.starts_with('-') { '=' } else { ' ' };
-    format!("--group{separator}{name}")
-}
-
 fn partition_choices(state: &State, name: &str) -> Vec<Choice> {
-    let option = group_option(name);
-    let mut choices = vec![command(
+    let act = |title: String, line: &str| Choice::Act(Action::new(title, line, Some(name)));
+    let mut choices = vec![act(
         format!("{name}: make the leader step down"),
-        &format!("raft step-down {option}"),
+        "raft step-down",
     )];
 
     let mut followers: Vec<u64> = Vec::new();
@@ -179,14 +173,11 @@ fn partition_choices(state: &State, name: &str) -> Vec<Choice> {
     }
     for node in followers {
         let title = format!("{name}: transfer leadership to node {node}");
-        choices.push(command(
-            title,
-            &format!("raft transfer {option} --to {node}"),
-        ));
+        choices.push(act(title, &format!("raft step-down --to-node {node}")));
     }
 
     let title = format!("{name}: create a snapshot on its leader");
-    choices.push(command(title, &format!("raft snapshot {option} --no-wait")));
+    choices.push(act(title, "raft snapshot --no-wait"));
     choices
 }
 

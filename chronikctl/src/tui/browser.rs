@@ -7,7 +7,8 @@ use uuid::Uuid;
 use super::data::Status;
 use super::grid::{Cell, Grid, Row};
 use super::message::{Excerpt, Message, ValueFormat};
-use crate::output::{Tone, bytes, plural};
+use crate::clock;
+use crate::output::{Tone, plural};
 use crate::records::{LogPosition, OffsetSet};
 
 /// What is read.
@@ -233,29 +234,25 @@ impl Browser {
         has_messages
     }
 
-    pub(super) fn grid(&self) -> Grid {
-        let mut grid = Grid::new(&["time", "partition#", "offset#", "size#", "key", "value"]);
+    /// The columns before the value are few and short. The panel of the selected message has its full time and size.
+    pub(super) fn grid(&self, now_ms: u64) -> Grid {
+        let now = clock::rfc3339(now_ms);
+        let today = &now[.."2026-11-21".len()];
+        let mut grid = Grid::new(&["time", "position#", "key", "value*"]);
         let preview = |field: Option<&Excerpt>, limit| match field {
             Some(field) => Cell::text(field.preview(limit)),
             None => Cell::text("(null)").toned(Tone::Dim),
         };
         grid.rows.extend(self.messages.iter().map(|message| {
-            let size = message.value.as_ref().map_or(0, |value| value.length);
-            let time = message.time();
-            let offset = if self.marked.contains(&(message.partition, message.offset)) {
-                Cell::text(format!("*{}", message.offset)).toned(Tone::Accent)
+            let position = format!("{}:{}", message.partition, message.offset);
+            let position = if self.marked.contains(&(message.partition, message.offset)) {
+                Cell::text(format!("*{position}")).toned(Tone::Accent)
             } else {
-                Cell::text(message.offset)
+                Cell::text(position)
             };
             let cells = vec![
-                Cell::text(
-                    time.get("2026-".len().."2026-11-21 18:55:40".len())
-                        .unwrap_or(&time),
-                )
-                .toned(Tone::Dim),
-                Cell::text(message.partition),
-                offset,
-                Cell::text(bytes(size as u64)).toned(Tone::Dim),
+                Cell::text(message.short_time(today)).toned(Tone::Dim),
+                position,
                 preview(message.key.as_ref(), KEY_PREVIEW_BYTES),
                 preview(message.shown_value(), PREVIEW_BYTES),
             ];

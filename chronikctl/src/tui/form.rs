@@ -128,14 +128,18 @@ impl Form {
                 (words(&format!("rebalance throttle {rate}")), None)
             }
             Purpose::SetQuota(entity) => {
-                let parts = [
-                    words("quota set"),
-                    entity.clone(),
-                    option("--producer-byte-rate", value(0)),
-                    option("--consumer-byte-rate", value(1)),
-                    option("--request-percentage", value(2)),
+                let mut all = [words("quota set"), entity.clone()].concat();
+                let keys = [
+                    "producer_byte_rate",
+                    "consumer_byte_rate",
+                    "request_percentage",
                 ];
-                (parts.concat(), None)
+                for (at, key) in keys.into_iter().enumerate() {
+                    if !value(at).is_empty() {
+                        all.push(format!("{key}={}", value(at)));
+                    }
+                }
+                (all, None)
             }
             Purpose::CreateTopic => {
                 let mut all = [

@@ -29,6 +29,8 @@ pub(crate) enum ColumnKind {
     /// A bar for the cell's number, which is a percentage, followed by its text.
     Gauge,
     Sparkline,
+    /// The value of a record, as the last column. Other texts are shortened first, and JSON is coloured.
+    Payload,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -77,14 +79,16 @@ enum Condition {
 }
 
 impl Grid {
-    /// Creates columns by name; a name ends with `#` for numbers, `%` for gauges, and `~` for sparklines.
+    /// Creates columns by name; a name ends with `#` for numbers, `%` for gauges, `~` for sparklines, and `*` for
+    /// payloads. A name means the same on every screen: `in` is bytes per second, and `rec in` is records per second.
     pub(crate) fn new(columns: &[&str]) -> Grid {
         let column = |name: &&str| Column {
-            name: name.trim_end_matches(['#', '%', '~']).to_owned(),
+            name: name.trim_end_matches(['#', '%', '~', '*']).to_owned(),
             kind: match name.chars().next_back() {
                 Some('#') => ColumnKind::Number,
                 Some('%') => ColumnKind::Gauge,
                 Some('~') => ColumnKind::Sparkline,
+                Some('*') => ColumnKind::Payload,
                 _ => ColumnKind::Text,
             },
         };

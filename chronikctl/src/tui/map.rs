@@ -20,6 +20,8 @@ pub(crate) struct Tile {
     pub(crate) condition: Condition,
     /// For an offline partition, the last leader that it had.
     pub(crate) leader: Option<NodeId>,
+    /// The symbol of a new leader hides this condition for a while, but the legend counts it, as the verdict does.
+    is_under_replicated: bool,
     /// Until this time, the leader counts as new.
     new_until_ms: u64,
 }
@@ -68,6 +70,9 @@ impl PartitionMap {
 
     pub(crate) fn count(&self, condition: Condition) -> usize {
         let tiles = self.topics.iter().flat_map(|topic| &topic.tiles);
+        if condition == Condition::UnderReplicated {
+            return tiles.filter(|tile| tile.is_under_replicated).count();
+        }
         tiles.filter(|tile| tile.condition == condition).count()
     }
 }
@@ -98,6 +103,9 @@ fn create_tile(partition: &Partition, before: Option<&Tile>, is_moving: bool, no
         index: partition.index,
         condition,
         leader,
+        is_under_replicated: partition.leader.is_some()
+            && !is_moving
+            && partition.is_under_replicated(),
         new_until_ms,
     }
 }

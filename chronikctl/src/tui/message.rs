@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use chronik_tui::canvas::Piece;
 use ratatui::text::Span;
 use serde::de::IgnoredAny;
 
@@ -118,11 +119,23 @@ impl Message {
     }
 
     /// `2026-11-21 18:55:40.123`, in UTC.
-    pub(super) fn time(&self) -> String {
+    fn time(&self) -> String {
         match u64::try_from(self.timestamp_ms) {
             Ok(ms) => clock::rfc3339(ms).replace('T', " ").replace('Z', ""),
             Err(_) => "-".to_owned(),
         }
+    }
+
+    /// `18:55:40`, or `11-21 18:55:40` if that was not today.
+    pub(super) fn short_time(&self, today: &str) -> String {
+        let time = self.time();
+        let omitted = if time.starts_with(today) {
+            "2026-11-21 "
+        } else {
+            "2026-"
+        };
+        let shown = time.get(omitted.len().."2026-11-21 18:55:40".len());
+        shown.unwrap_or(&time).to_owned()
     }
 
     /// Returns the key, the headers and the value as lines of at most `width` columns; of the value, only
@@ -132,7 +145,7 @@ impl Message {
         format: ValueFormat,
         width: usize,
         height: usize,
-    ) -> Vec<(Tone, String)> {
+    ) -> Vec<Vec<Piece>> {
         let whole = |field: Option<&Excerpt>| {
             field.map_or("(null)".to_owned(), |field| field.preview(MAX_FIELD_BYTES))
         };
@@ -162,6 +175,7 @@ impl Message {
             lines.push((Tone::Bad, format!("error   {}", escape(problem, &[]))));
         }
 
+        let mut value_lines = Vec::new();
         match &self.value {
             None => lines.push((Tone::Warn, "value   (null): a tombstone".to_owned())),
             Some(value) => {
@@ -185,16 +199,16 @@ impl Message {
                     );
                 }
                 lines.push((Tone::Accent, title));
-                lines.extend(body.into_iter().map(|line| (Tone::Plain, line)));
+                value_lines = body;
             }
         }
 
-        let cut = |(tone, line): (Tone, String)| {
-            split_at_width(&line, width)
-                .into_iter()
-                .map(move |part| (tone, part))
-        };
-        lines.into_iter().flat_map(cut).collect()
+        lines
+            .into_iter()
+            .map(|line| vec![line])
+            .chain(value_lines)
+            .flat_map(|line| split_at_width(&line, width))
+            .collect()
     }
 }
 
@@ -226,18 +240,25 @@ impl Excerpt {
         format: ValueFormat,
         width: usize,
         limit: usize,
-    ) -> (&'static str, Vec<String>) {
+    ) -> (&'static str, Vec<Vec<Piece>>) {
         let shown = &self.kept[..self.kept.len().min(limit)];
-        let lines = |text: &str| text.split('\n').map(|line| escape(line, &[])).collect();
         match (format, as_text(&self.kept, self.is_cut())) {
-            (ValueFormat::Detected, Some(text)) if is_json(text, self.is_cut()) => (
-                "JSON",
-                lines(&indent_json(&text[..text.floor_char_boundary(limit)])),
-            ),
-            (ValueFormat::Hex, _) | (ValueFormat::Detected, None) => {
-                ("hex", dump_hex(shown, width))
+            (ValueFormat::Detected, Some(text)) if is_json(text, self.is_cut()) => {
+                let json = indent_json(&text[..text.floor_char_boundary(limit)]);
+                let lines = json.split('\n').map(|line| colour_json(&escape(line, &[])));
+                ("JSON", lines.collect())
             }
-            _ => ("text", lines(&String::from_utf8_lossy(shown))),
+            (ValueFormat::Hex, _) | (ValueFormat::Detected, None) => {
+                let dump = dump_hex(shown, width).into_iter();
+                ("hex", dump.map(|line| vec![(Tone::Plain, line)]).collect())
+            }
+            _ => {
+                let text = String::from_utf8_lossy(shown);
+                let lines = text
+                    .split('\n')
+                    .map(|line| vec![(Tone::Plain, escape(line, &[]))]);
+                ("text", lines.collect())
+            }
         }
     }
 }
@@ -267,6 +288,52 @@ fn as_text(data: &[u8], is_cut: bool) -> Option<&str> {
     } else {
         Some(text)
     }
+}
+
+/// Colours the beginning of a value if it is JSON. It may end with an ellipsis and with padding.
+pub(crate) fn colour_preview(preview: &str) -> Vec<Piece> {
+    if is_json(preview.trim_end_matches([' ', '…']), true) {
+        colour_json(preview)
+    } else {
+        vec![(Tone::Plain, preview.to_owned())]
+    }
+}
+
+/// Splits one line of JSON into names, strings, literals and punctuation. The line may end within a token.
+fn colour_json(line: &str) -> Vec<Piece> {
+    const PUNCTUATION: [char; 7] = ['{', '}', '[', ']', ':', ',', ' '];
+
+    let mut pieces = Vec::new();
+    let mut rest = line;
+    while !rest.is_empty() {
+        let (mut tone, length) = if rest.starts_with('"') {
+            (Tone::Plain, find_string_end(rest))
+        } else if rest.starts_with(PUNCTUATION) {
+            (Tone::Dim, rest.find(|sign| !PUNCTUATION.contains(&sign)))
+        } else {
+            (Tone::Literal, rest.find(PUNCTUATION))
+        };
+
+        let (token, after) = rest.split_at(length.unwrap_or(rest.len()));
+        if tone == Tone::Plain && after.trim_start().starts_with(':') {
+            tone = Tone::Accent;
+        }
+        pieces.push((tone, token.to_owned()));
+        rest = after;
+    }
+    pieces
+}
+
+/// Returns the position after the quote that closes the string at the start of the text.
+fn find_string_end(text: &str) -> Option<usize> {
+    let mut is_escaped = false;
+    for (at, byte) in text.bytes().enumerate().skip(1) {
+        if byte == b'"' && !is_escaped {
+            return Some(at + 1);
+        }
+        is_escaped = !is_escaped && byte == b'\\';
+    }
+    None
 }
 
 fn is_json(text: &str, is_cut: bool) -> bool {
@@ -329,26 +396,31 @@ fn dump_hex(data: &[u8], width: usize) -> Vec<String> {
     data.chunks(per_line).enumerate().map(line).collect()
 }
 
-fn split_at_width(line: &str, width: usize) -> Vec<String> {
-    let mut parts = Vec::new();
-    let mut part = String::new();
+fn split_at_width(line: &[Piece], width: usize) -> Vec<Vec<Piece>> {
+    let mut rows = Vec::new();
+    let mut row = Vec::new();
     let mut used = 0;
-    for sign in line.chars() {
-        let columns = if sign.is_ascii() {
-            1
-        } else {
-            Span::raw(&*sign.encode_utf8(&mut [0; 4])).width()
-        };
-        if used + columns > width && used > 0 {
-            parts.push(std::mem::take(&mut part));
-            used = 0;
+    for (tone, text) in line {
+        let mut part = String::new();
+        for sign in text.chars() {
+            let columns = if sign.is_ascii() {
+                1
+            } else {
+                Span::raw(&*sign.encode_utf8(&mut [0; 4])).width()
+            };
+            if used + columns > width && used > 0 {
+                row.push((*tone, std::mem::take(&mut part)));
+                rows.push(std::mem::take(&mut row));
+                used = 0;
+            }
+            part.push(sign);
+            used += columns;
         }
-        part.push(sign);
-        used += columns;
+        row.push((*tone, part));
     }
 
-    parts.push(part);
-    parts
+    rows.push(row);
+    rows
 }
 
 #[cfg(test)]
@@ -374,7 +446,28 @@ mod tests {
 
     fn show(value: &[u8], format: ValueFormat) -> Vec<String> {
         let lines = Message::sample(0, b"k", value).lines(format, 76, 100);
-        lines.into_iter().skip(3).map(|(_, line)| line).collect()
+        lines.into_iter().skip(3).map(join).collect()
+    }
+
+    fn join(line: Vec<Piece>) -> String {
+        line.into_iter().map(|(_, text)| text).collect()
+    }
+
+    #[test]
+    fn json_is_coloured_also_where_it_is_cut_and_text_is_not() {
+        let expected = [
+            (Tone::Dim, "{"),
+            (Tone::Accent, r#""a\":""#),
+            (Tone::Dim, ":["),
+            (Tone::Literal, "1.5"),
+            (Tone::Dim, ","),
+            (Tone::Plain, r#""té… "#),
+        ];
+        assert_eq!(
+            colour_preview(r#"{"a\":":[1.5,"té… "#),
+            expected.map(|(tone, text)| (tone, text.to_owned()))
+        );
+        assert_eq!(colour_preview("[INFO] 1").len(), 1);
     }
 
     #[test]
@@ -428,10 +521,12 @@ mod tests {
             let formats = [ValueFormat::Detected, ValueFormat::Text, ValueFormat::Hex];
             let lines = formats.into_iter().flat_map(|format| message.lines(format, width, 9));
             let preview = Excerpt::new(&data, 50).preview(20);
-            for line in lines.map(|(_, line)| line).chain([preview]) {
+            for line in lines.map(join).chain([preview]) {
                 prop_assert!(!line.contains(|sign: char| sign.is_control() || sign == '\u{202e}'), "{line:?}");
             }
-            indent_json(&String::from_utf8_lossy(&data));
+            let text = String::from_utf8_lossy(&data).into_owned();
+            indent_json(&text);
+            prop_assert_eq!(join(colour_json(&text)), text);
         }
     }
 }

@@ -753,7 +753,7 @@ fn evidence(group: &RaftGroup) -> Vec<(Tone, String)> {
     }
 
     if !lines.is_empty() {
-        let next = format!("chronikctl raft status --group {}", group.name);
+        let next = format!("chronikctl raft status {}", group.name);
         lines.push((Tone::Dim, next));
     }
     lines

@@ -365,6 +365,9 @@ impl Cursor {
         page.unreadable += scan.unreadable;
         self.next.insert(partition, scan.next);
         match outcome {
+            // An endless expression takes seconds on every record. Without a search the page ends, so that the user can
+            // replace the expression; the next page continues after this record.
+            Ok(_) if scan.has_exceeded => {}
             Ok(search) => self.search = Some(search),
             Err(error) => {
                 let reason = format!(

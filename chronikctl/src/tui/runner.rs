@@ -122,7 +122,9 @@ fn describe_failure(failure: &Failure) -> String {
     match failure.error.hint.as_str() {
         "" => failure.error.message.clone(),
         // The dashboard cannot override a check.
-        _ if failure.error.code == Code::Blocked => failure.error.message.clone(),
+        hint if failure.error.code == Code::Blocked => {
+            format!("{}  (on the command line: {hint})", failure.error.message)
+        }
         hint => format!("{}  (next: {hint})", failure.error.message),
     }
 }

@@ -51,6 +51,8 @@ pub(super) struct Scan {
     pub(super) scanned: u64,
     /// Records that the filter could not judge.
     pub(super) unreadable: u64,
+    /// The expression has exceeded a limit on the last record.
+    pub(super) has_exceeded: bool,
 }
 
 impl Search {
@@ -74,7 +76,8 @@ impl Search {
         let mut next = scan.next;
         let mut examined: Result<(), Failure> = Ok(());
         let visited = visit_records(batches, &mut next, |record| {
-            if scan.messages.len() >= scan.max_messages || scan.free_bytes == 0 {
+            if scan.messages.len() >= scan.max_messages || scan.free_bytes == 0 || scan.has_exceeded
+            {
                 return false;
             }
             examined = self.examine(record, scan);
@@ -106,6 +109,10 @@ impl Search {
             }
             Judgement::No => {}
             Judgement::Error(_) => scan.unreadable += 1,
+            Judgement::Exceeded(_) => {
+                scan.unreadable += 1;
+                scan.has_exceeded = true;
+            }
         }
         Ok(())
     }

@@ -79,7 +79,8 @@ impl Metric {
     /// The title of a narrow chart.
     pub(crate) fn short_title(self) -> &'static str {
         match self {
-            Metric::RecordsIn | Metric::BytesIn => "In",
+            Metric::RecordsIn => "Rec in",
+            Metric::BytesIn => "In",
             Metric::BytesOut => "Out",
             Metric::RecordsConsumed => "Read",
             Metric::ConsumerLag => "Lag",

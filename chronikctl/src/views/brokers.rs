@@ -35,6 +35,8 @@ pub(crate) struct BrokerRow {
     error: Option<String>,
     kafka_address: Option<String>,
     rack: Option<String>,
+    /// How long it has been in maintenance. On Kafka, only the machine that started it knows.
+    maintenance_ms: Option<u64>,
     leaders: Option<u64>,
     replicas: Option<u64>,
     size_bytes: Option<u64>,
@@ -112,6 +114,7 @@ impl BrokerRow {
             error: node.error.clone(),
             kafka_address: node.address.clone(),
             rack: node.rack.clone(),
+            maintenance_ms: node.maintenance_ms,
             leaders: node.leaders.get(),
             replicas: node.replicas.get(),
             size_bytes: node.size_bytes.get(),

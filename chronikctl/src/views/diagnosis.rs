@@ -1,4 +1,4 @@
-//! The numbered list of findings that `doctor` and `bundle analyze` print.
+//! The numbered list of findings that `doctor` prints.
 
 use chronik_admin::Severity;
 use schemars::JsonSchema;

@@ -1,4 +1,4 @@
-//! The size and traffic of a topic, as `topic list`, `topic describe` and `top` print them.
+//! The size and traffic of a topic, as `topic list` and `topic describe` print them.
 
 use std::time::Duration;
 
@@ -7,7 +7,6 @@ use serde::Serialize;
 
 use crate::args::interval;
 use crate::cluster::{Cluster, Part, Topic};
-use crate::exit::Failure;
 use crate::output::Report;
 use crate::views::reading::{report_not_offered, report_unavailable, rounded};
 
@@ -27,7 +26,7 @@ pub(crate) struct Figures {
     remote_bytes: Option<u64>,
     /// Records produced. Rates are absent if a node stopped or started while they were measured.
     records_in_per_second: Option<u64>,
-    /// Bytes produced. Without an admin API, an estimate from the mean size of the stored records.
+    /// Bytes produced. Unless the admin API was sampled, an estimate from the mean size of the records.
     bytes_in_per_second: Option<u64>,
     /// Bytes fetched by consumers. Absent without an admin API.
     bytes_out_per_second: Option<u64>,
@@ -43,15 +42,6 @@ impl Figures {
             bytes_out_per_second: rounded(topic.rates.bytes_out).get(),
         }
     }
-}
-
-pub(crate) fn require_bytes_out(cluster: &Cluster) -> Result<(), Failure> {
-    if cluster.admin.is_none() {
-        return Err(Failure::not_offered(
-            "--sort out needs Chronik's admin API: the Kafka protocol does not tell bytes out",
-        ));
-    }
-    Ok(())
 }
 
 pub(crate) fn report_gaps(report: &mut Report, cluster: &Cluster) {

@@ -1,5 +1,7 @@
 //! How the lag of a consumer group and the verdict on it are shown.
 
+use std::cmp::Reverse;
+
 use chronik_admin::lag::Status;
 use chronik_admin::v1::GroupLag;
 
@@ -24,11 +26,19 @@ pub(crate) fn status_text(row: &GroupLag) -> String {
 }
 
 pub(crate) fn status_tone(row: &GroupLag) -> Tone {
-    match row.status() {
-        Status::Ok => Tone::Good,
-        Status::Watching => Tone::Dim,
-        _ if row.is_problem() => Tone::Bad,
-        _ => Tone::Warn,
+    tone_of(row.status())
+}
+
+/// The tone of a group's status, or of that of one of its partitions.
+pub(crate) fn tone_of(status: Status) -> Tone {
+    if status.is_problem() {
+        Tone::Bad
+    } else if status.needs_attention() {
+        Tone::Warn
+    } else if status == Status::Ok {
+        Tone::Good
+    } else {
+        Tone::Dim
     }
 }
 
@@ -43,17 +53,18 @@ pub(crate) fn status_cell(row: &GroupLag) -> Cell {
     Cell::toned(status_tone(row), status_text(row))
 }
 
-/// Returns the footer that explains `WATCHING`, if one of these groups has that status.
-pub(crate) fn explain_watching<'a>(
-    rows: impl IntoIterator<Item = &'a GroupLag>,
-) -> Option<(Tone, String)> {
-    let watched = rows
-        .into_iter()
-        .filter(|row| row.status() == Status::Watching);
-    let largest = watched.max_by_key(|row| row.lag)?;
-    let line = format!(
-        "WATCHING means that there is no verdict yet on whether a group keeps up; see chronikctl explain group {}",
-        operand(&largest.group)
-    );
+/// Returns the footer that leads to the reason for the worst status, unless that is `OK`.
+pub(crate) fn suggest_explanation(rows: &[&GroupLag]) -> Option<(Tone, String)> {
+    let worst = rows
+        .iter()
+        .min_by_key(|row| (row.status(), Reverse(row.lag)))?;
+    let lead = match worst.status() {
+        Status::Ok => return None,
+        Status::Watching => {
+            "WATCHING means that there is no verdict yet on whether a group keeps up; see"
+        }
+        _ => "for the reason, see",
+    };
+    let line = format!("{lead} chronikctl explain group {}", operand(&worst.group));
     Some((Tone::Dim, line))
 }

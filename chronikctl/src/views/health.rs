@@ -8,7 +8,6 @@ use chronik_admin::v1::{Health, HealthRequest, Reason};
 
 use super::reading::report_unavailable;
 use super::wait;
-use crate::args::duration;
 use crate::cluster::admin::direct;
 use crate::cluster::{Poller, Want};
 use crate::diagnosis::chronik::separate::find_separate_clusters;
@@ -17,12 +16,8 @@ use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, duration_ms, plural};
 use crate::session::Session;
 
-#[derive(Debug, Default, clap::Args)]
+#[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Poll until the cluster is healthy, for at most this long
-    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true,
-          default_missing_value = "5m", value_parser = duration)]
-    wait: Option<Duration>,
     /// Report unhealthy if there are fewer nodes than this
     #[arg(long, value_name = "COUNT")]
     expect_nodes: Option<u32>,
@@ -42,17 +37,16 @@ const COLUMNS: [Column; 5] = [
     Column::text("next").wide(),
 ];
 
-impl Args {
-    pub(crate) fn waiting(within: Duration) -> Args {
-        Args {
-            wait: Some(within),
-            ..Args::default()
-        }
-    }
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    await_healthy(session, args, Duration::ZERO).await
 }
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let within = args.wait.unwrap_or_default();
+/// Polls until the cluster is healthy or the time is up, and returns the last report.
+pub(crate) async fn await_healthy(
+    session: &Session,
+    args: &Args,
+    within: Duration,
+) -> Result<Report, Failure> {
     let mut poller = Poller::new(session);
     let poll = async || {
         if poller.uses_admin().await? {

@@ -1,4 +1,4 @@
-//! The report of `status` and `cluster status`: every node, including unreachable ones, and the overall health.
+//! The report of `status`: every node, including unreachable ones, and the overall health.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
@@ -19,7 +19,7 @@ use crate::session::Session;
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Args {
     /// Also show hosts, processes and clocks (Chronik only)
-    #[arg(long)]
+    #[arg(long = "all")]
     extra: bool,
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let (Some(client), Some(admin)) = (poller.admin(), &poller.cluster().admin) else {
         if args.extra {
             return Err(Failure::not_offered(
-                "--extra needs Chronik's admin API: the Kafka protocol does not describe hosts",
+                "--all needs Chronik's admin API: the Kafka protocol does not describe hosts",
             ));
         }
         return Ok(render_brokers(poller.poll(&Want::of(&HEALTH_PARTS)).await?));

@@ -127,12 +127,14 @@ finding_codes! {
     DataLost = "DATA_LOST", Critical;
     ReplicasIncomplete = "REPLICAS_INCOMPLETE", Warning;
     ReplicasDiscarded = "REPLICAS_DISCARDED", Warning;
+    ErasureOverdue = "ERASURE_OVERDUE", Warning;
     Restoring = "RESTORING", Warning;
     RetentionPaused = "RETENTION_PAUSED", Warning;
     ObjectsLost = "OBJECTS_LOST", Critical;
     UploadsFailing = "UPLOADS_FAILING", Warning;
     SnapshotUploadFailed = "SNAPSHOT_UPLOAD_FAILED", Warning;
     BackupOverdue = "BACKUP_OVERDUE", Warning;
+    BackupPartial = "BACKUP_PARTIAL", Warning;
     BackupUnreadable = "BACKUP_UNREADABLE", Warning;
     BucketNotShared = "BUCKET_NOT_SHARED", Warning;
     BucketUnreadable = "BUCKET_UNREADABLE", Critical;
@@ -162,8 +164,8 @@ finding_codes! {
     ConsumerRebalancing = "CONSUMER_REBALANCING", Warning,
         "look for a consumer that keeps restarting, or that does not poll within its max.poll.interval.ms";
     ConsumerNoCommits = "CONSUMER_NO_COMMITS", Warning,
-        "check that the consumer runs and commits; after a restart it would begin at its auto.offset.reset";
-    ConsumerNotCommittedYet = "CONSUMER_NOT_COMMITTED_YET", Note;
+        "look at the consumer's log and threads, unless it is meant to commit rarely or keeps its offsets outside Kafka";
+    ConsumerBehind = "CONSUMER_BEHIND", Warning, "unless the delay is intended, add consumers or make them faster until the group has caught up";
     ConsumerUndecided = "CONSUMER_UNDECIDED", Note;
     ConsumerAtRisk = "CONSUMER_AT_RISK", Critical, "raise the topic's retention until the group has caught up";
     OffsetOutOfRange = "OFFSET_OUT_OF_RANGE", Critical;

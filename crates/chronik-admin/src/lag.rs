@@ -14,6 +14,15 @@ pub use chronik_analysis::lag::{History, Status};
 /// The committed offset of a partition in which the group has not committed, as in OffsetFetch.
 pub const NO_OFFSET: i64 = -1;
 
+/// The protocol types of the groups whose members are assigned partitions. Only Apache Kafka has the last two.
+pub const CONSUMER: &str = "consumer";
+pub const SHARE: &str = "share";
+pub const STREAMS: &str = "streams";
+/// The assignor of a Kafka Streams application that uses the classic protocol.
+const STREAMS_ASSIGNOR: &str = "stream";
+/// Kafka Connect names the group of a sink after its connector, with this prefix.
+const SINK_PREFIX: &str = "connect-";
+
 impl Group {
     /// Adds the group's state to its history, and then sets its totals and its verdict. `at_ms` is monotonic.
     pub fn assess(&mut self, history: &mut History, at_ms: u64) {
@@ -21,7 +30,10 @@ impl Group {
             at_ms,
             coordinator: self.coordinator,
             is_rebalancing: !matches!(self.state.as_str(), "Stable" | "Empty" | "Dead"),
-            uses_membership: self.protocol_type == "consumer",
+            uses_membership: matches!(self.protocol_type.as_str(), CONSUMER | SHARE | STREAMS),
+            commits_often: matches!(self.protocol_type.as_str(), SHARE | STREAMS)
+                || self.protocol == STREAMS_ASSIGNOR,
+            commits_by_file: self.group.starts_with(SINK_PREFIX),
             members: self
                 .members
                 .iter()
@@ -34,6 +46,10 @@ impl Group {
 
         for (offset, partition) in self.offsets.iter_mut().zip(&verdict.partitions) {
             offset.status = partition.status.name().to_owned();
+            if partition.began_at_end {
+                offset.lag = Some(0);
+                offset.lag_ms = Some(0);
+            }
             if offset.lag_ms.is_none() {
                 offset.lag_ms = partition.estimated_lag_ms;
                 offset.lag_ms_estimated = offset.lag_ms.is_some();
@@ -48,7 +64,7 @@ impl Group {
         self.lag_ms = max_lag_ms(&self.offsets);
         self.verdict = Some(LagVerdict {
             status: verdict.status.name().to_owned(),
-            is_problem: verdict.is_problem,
+            is_problem: verdict.status.is_problem(),
             message: verdict.message,
             partition: verdict.partition,
             member: verdict.member,
@@ -140,6 +156,14 @@ impl GroupOffset {
         Status::from_name(&self.status)
     }
 
+    /// Returns the indexes of the members that are assigned the partition. Only a share group has several.
+    pub fn members(&self) -> impl Iterator<Item = usize> {
+        self.member
+            .iter()
+            .chain(&self.other_members)
+            .map(|index| *index as usize)
+    }
+
     pub fn is_beyond_end(&self) -> bool {
         self.end.is_some_and(|end| self.committed > end)
     }
@@ -153,6 +177,9 @@ impl GroupOffset {
             committed: u64::try_from(self.committed).ok(),
             log: self.log_bounds(),
             only_markers: self.only_markers,
+            maybe_aborted: self.maybe_aborted,
+            share_lag: self.share_lag,
+            age_ms: self.lag_ms,
             only_compacted: self.only_compacted,
         }
     }

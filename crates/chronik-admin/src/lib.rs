@@ -7,6 +7,7 @@
 mod methods;
 
 pub mod availability;
+mod check;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod codec;
@@ -19,6 +20,7 @@ pub mod placement;
 #[cfg(test)]
 mod tests;
 
+pub use check::{CheckCode, Override};
 pub use error::{AdminError, Code};
 pub use finding::{FindingCode, Severity, WaitCode};
 pub use log_code::{LogCode, Persistence};

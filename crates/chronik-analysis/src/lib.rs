@@ -2,4 +2,6 @@
 
 pub mod availability;
 pub mod lag;
+pub mod pattern;
 pub mod placement;
+pub mod retention;

@@ -30,13 +30,14 @@ macro_rules! decoded_apis {
             Opaque,
         }
 
-        /// The versions that the codec knows, if the proxy decodes this API.
+        /// The versions that the proxy understands, if it decodes this API.
         pub(crate) fn decoded_versions(api: Api) -> Option<RangeInclusive<i16>> {
-            let versions = match api.key()? {
+            let key = api.key()?;
+            let versions = match key {
                 $(ApiKey::$api => messages::$request::VERSIONS,)*
                 _ => return None,
             };
-            Some(versions.min..=versions.max)
+            Some(versions.min..=last_version_with_names(key).unwrap_or(versions.max))
         }
 
         impl RequestBody {
@@ -103,6 +104,15 @@ decoded_apis! {
     ConsumerGroupHeartbeat: ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse;
     ShareFetch: ShareFetchRequest, ShareFetchResponse;
     ShareAcknowledge: ShareAcknowledgeRequest, ShareAcknowledgeResponse;
+}
+
+/// Later versions of these APIs identify topics by id, while rules and observations of offsets go by name.
+fn last_version_with_names(key: ApiKey) -> Option<i16> {
+    match key {
+        ApiKey::OffsetCommit | ApiKey::OffsetFetch => Some(9),
+        ApiKey::TxnOffsetCommit => Some(5),
+        _ => None,
+    }
 }
 
 /// Decodes the part of the header that all APIs and versions share.

@@ -180,7 +180,9 @@ impl Request {
             RequestBody::OffsetCommit(body) if body.generation_id_or_member_epoch > 0 => {
                 &body.member_id
             }
-            RequestBody::TxnOffsetCommit(body) if body.generation_id > 0 => &body.member_id,
+            RequestBody::TxnOffsetCommit(body) if body.generation_id_or_member_epoch > 0 => {
+                &body.member_id
+            }
             _ => return None,
         };
         Some(Member {

@@ -126,7 +126,7 @@ fn only_the_maximum_of_a_decoded_api_is_lowered() {
     let seen = Conversation::new(&[]).call(3, &ApiVersionsRequest::default(), &response);
     let expected = [
         offer(ApiKey::Produce, 0, 9),
-        offer(ApiKey::OffsetCommit, 2, OffsetCommitRequest::VERSIONS.max),
+        offer(ApiKey::OffsetCommit, 2, 9),
         offer(ApiKey::CreateTopics, 2, 99),
     ];
     assert_eq!(seen.api_keys, expected);
@@ -140,7 +140,7 @@ fn errors_and_throttling_can_be_encoded_in_every_version() {
             .find(|(api, _)| api.0 == R::KEY)
             .unwrap();
         let rule = format!("error code={}", codes[0]);
-        for version in R::VERSIONS.min..=R::VERSIONS.max {
+        for version in crate::message::decoded_versions(crate::Api(R::KEY)).unwrap() {
             let request = request(version);
             Conversation::new(&["throttle time=1s"]).call(version, &request, &Default::default());
             let seen = Conversation::new(&[&rule]).call(version, &request, &Default::default());

@@ -33,6 +33,8 @@ pub struct Plot {
 
 /// Narrower charts have abbreviated labels.
 const WIDE: u16 = 44;
+/// A shorter time axis has its label on it, since the panel's border has no space for both the label and a caption.
+const LONG_AXIS: u16 = 24;
 /// A Braille character has two columns of four dots; these are the bits of each, from the bottom.
 const DOTS: [[u32; 4]; 2] = [[0x40, 0x04, 0x02, 0x01], [0x80, 0x20, 0x10, 0x08]];
 /// A past spike of this many times the usual level is cut off, since it would flatten the rest of its chart.
@@ -87,6 +89,13 @@ impl Plot {
     /// The part without the axes. Each of its columns shows two values.
     pub fn area(self) -> Rect {
         self.area
+    }
+
+    /// Returns the cell for a mark in this column: on the time axis, or above it where the axis has its label.
+    pub fn place_mark(self, column: u16) -> Rect {
+        let is_on_label = self.area.width < LONG_AXIS && usize::from(column) < "-10m".len();
+        let y = self.area.bottom() - u16::from(is_on_label);
+        Rect::new(self.area.x + column, y, 1, 1)
     }
 
     pub fn draw_axes<Click>(self, canvas: &mut Canvas<'_, Click>, scale: Scale, seconds: u64) {
@@ -204,7 +213,7 @@ fn draw_time_axis<Click>(canvas: &mut Canvas<'_, Click>, plot: Rect, seconds: u6
         y: axis.y + 1,
         ..axis
     };
-    if axis.width < 24 {
+    if axis.width < LONG_AXIS {
         canvas.line(axis, &[(Tone::Dim, format_age(seconds))]);
         return;
     }

@@ -17,6 +17,8 @@ pub enum Tone {
     Strong,
     /// Titles, keys and other things to look at first that are neither good nor bad.
     Accent,
+    /// A number, a boolean or `null` in JSON.
+    Literal,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,6 +38,7 @@ impl Palette {
             Tone::Strong => return Style::new().add_modifier(Modifier::BOLD),
             Tone::Dim => (244, Modifier::empty(), Modifier::DIM),
             Tone::Accent => (32, Modifier::empty(), Modifier::empty()),
+            Tone::Literal => (134, Modifier::empty(), Modifier::empty()),
             Tone::Good => (35, Modifier::empty(), Modifier::empty()),
             Tone::Warn => (172, Modifier::empty(), Modifier::BOLD),
             Tone::Bad => (196, Modifier::BOLD, Modifier::BOLD),

@@ -32,13 +32,13 @@ fn no_verb_counts_on_a_replica_that_a_new_leader_has_not_seen_catch_up() {
     three.cluster.await_leader(1, TOPIC, 0, &[1]).unwrap();
     expect(
         &three,
-        "raft transfer --group orders/0 --to 2 --settle=0ms --yes",
+        "raft step-down orders/0 --to-node 2 --settle=0ms --yes",
         0,
     );
     for line in [
         "node restart-check 1",
-        "raft member remove 1 --group orders/0 --dry-run",
-        "partition reassign orders/0 --to 2,3 --dry-run",
+        "raft member remove orders/0 1 --dry-run",
+        "partition reassign orders/0 --to-node 2,3 --dry-run",
     ] {
         let refused = expect(&three, line, BLOCKED);
         let text = format!("{refused:?}");
@@ -56,7 +56,7 @@ fn no_verb_counts_on_a_replica_that_a_new_leader_has_not_seen_catch_up() {
     expect(&three, "wait healthy --within 1m", 0);
     expect(
         &three,
-        "raft transfer --group orders/0 --to 3 --settle=0ms --yes",
+        "raft step-down orders/0 --to-node 3 --settle=0ms --yes",
         0,
     );
     expect(&three, "node restart-check 1", 0);
@@ -72,7 +72,7 @@ fn a_node_that_was_paused_is_not_ready_until_it_has_caught_up() {
     three.cluster.node(3).pause().unwrap();
     links.limit_rate(3, SLOW_BYTES_PER_SECOND);
     wait::until("node 3 to leave the ISR", CHANGE_BOUND, || {
-        let status = three.run(&["raft", "status", "--group", "orders/0", "-o", "json"]);
+        let status = three.run(&["raft", "status", "orders/0", "-o", "json"]);
         let progress = &status.json()["data"]["groups"][0]["views"][0]["progress"];
         (progress[2]["in_sync"] == false).then_some(())
     })
@@ -123,10 +123,10 @@ fn no_verb_counts_on_a_node_in_maintenance() {
 
     for line in [
         "node restart-check 2",
-        "raft member remove 2 --group orders/0 --yes",
-        "raft member add 3 --group single/0 --yes",
-        "partition reassign orders/0 --to 1,3 --yes",
-        "partition reassign single/0 --to 3 --yes",
+        "raft member remove orders/0 2 --yes",
+        "raft member add single/0 3 --yes",
+        "partition reassign orders/0 --to-node 1,3 --yes",
+        "partition reassign single/0 --to-node 3 --yes",
         "topic set-replication-factor single -r 3 --yes",
         "cluster rolling-restart --exec false --force-unsafe --yes",
     ] {
@@ -138,9 +138,13 @@ fn no_verb_counts_on_a_node_in_maintenance() {
     }
     assert_eq!(read_readiness(&three), [true; 3]);
 
-    expect(&three, "partition reassign single/0 --to 2 --dry-run", 0);
-    expect(&three, "raft member remove 3 --group orders/0 --dry-run", 0);
-    expect(&three, "partition reassign orders/0 --to 1 --yes", 0);
+    expect(
+        &three,
+        "partition reassign single/0 --to-node 2 --dry-run",
+        0,
+    );
+    expect(&three, "raft member remove orders/0 3 --dry-run", 0);
+    expect(&three, "partition reassign orders/0 --to-node 1 --yes", 0);
 
     // Node 2 has no replica left, but the metadata log would need node 3 without it.
     let refused = expect(&three, "node decommission 2 --yes", BLOCKED);

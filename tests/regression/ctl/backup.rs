@@ -83,6 +83,10 @@ fn a_deleted_topic_is_restored_beside_the_living_ones() {
     run_ctl(&broker, &[&restore[..], &["--as", "older"]].concat());
     assert_records_eq!(kcat_consume(&bootstrap, "older"), "a:1\nb:2\nc:3\n");
 
+    // The group does not read the copy, and would seem to have stopped if it had offsets there.
+    let group = run_json(&broker, &words("group describe billing")).data();
+    assert_eq!(group["partitions"].as_array().unwrap().len(), 1, "{group}");
+
     run_ctl(&broker, &words("topic delete orders --checks=warn --yes"));
     // The newest backup lacks the topic.
     back_up(&broker);
@@ -113,11 +117,11 @@ fn the_retention_of_a_restored_topic_waits_for_the_operator() {
     // The original shows that retention has run.
     run_ctl(
         &broker,
-        &words("config set --topic older retention.ms=1 --yes"),
+        &words("config set --topic older retention.ms=1 --yes --accept-data-loss"),
     );
     run_ctl(
         &broker,
-        &words("config set --topic orders retention.ms=1 --yes"),
+        &words("config set --topic orders retention.ms=1 --yes --accept-data-loss"),
     );
     let has_expired = || (try_list_offset(&broker, EARLIEST) == Ok(1)).then_some(());
     wait::until("the original expires", CHANGE_BOUND, has_expired).unwrap();
@@ -128,10 +132,13 @@ fn the_retention_of_a_restored_topic_waits_for_the_operator() {
             .contains("RETENTION_PAUSED")
     );
 
-    run_ctl(
-        &broker,
-        &words("backup resume-retention --topic older --yes"),
+    let resume = "backup resume-retention --topic older --yes";
+    let refused = run_json(&broker, &words(resume));
+    assert!(
+        refused.code == 11 && refused.stdout.contains("DATA_LOSS: topic older"),
+        "{refused:?}"
     );
+    run_ctl(&broker, &words(&format!("{resume} --accept-data-loss")));
     let is_empty = || {
         kcat_consume(&broker.bootstrap(), "older")
             .is_empty()
@@ -176,6 +183,9 @@ fn a_damaged_object_holds_up_only_its_own_topic_until_it_is_given_up() {
 
     let partial = run_json(&broker, &words("backup create --yes"));
     assert!(partial.stdout.contains("lacks topic orders"), "{partial:?}");
+    assert_eq!(partial.code, 13, "{partial:?}");
+    let listed = run_json(&broker, &words("backup list"));
+    assert!(listed.stdout.contains("orders/0"), "{listed:?}");
 
     // The objects that were copied before the restart are not copied again.
     broker.kill_and_restart();
@@ -218,21 +228,19 @@ fn a_lost_abort_marker_hides_no_committed_record() {
     producer.send("aborted");
 
     // The other transaction ends the first object before the abort marker.
-    std::thread::scope(|scope| {
-        scope.spawn(|| back_up(node));
-        let is_waiting = || {
-            let status = run_json(node, &["backup", "status"]);
-            status.stdout.contains("payments-1").then_some(())
-        };
-        wait::until("the backup waits", CHANGE_BOUND, is_waiting).unwrap();
-        other.send("lost");
-        producer.abort();
-    });
+    other.send("lost");
+    producer.abort();
+    producer.await_markers();
+    let address = back_up(node);
+
+    // The rest is an object of that backup alone.
+    fs::remove_file(find_object(&address, 1)).unwrap();
     other.commit();
+    other.await_markers();
     back_up(node);
     producer.send("committed");
     producer.commit();
-    let address = back_up(node);
+    back_up(node);
     fs::remove_file(find_object(&address, 1)).unwrap();
 
     restore_copy(node, &address, &["--skip-damaged"]).data();
@@ -258,9 +266,10 @@ fn damaged_consumer_offsets_are_reported_before_a_topic_is_created() {
     let offsets = parts.map(|part| part.unwrap().path()).max().unwrap();
     fs::write(offsets, "damaged").unwrap();
 
-    let refused = restore_copy(&broker, address, &["--no-wait"]);
+    run_ctl(&broker, &words("topic delete orders --checks=warn --yes"));
+    let refused = restore_orders(&broker, address, &["--no-wait"]);
     assert!(refused.stdout.contains("BACKUP_DAMAGED"), "{refused:?}");
-    restore_copy(&broker, address, &["--skip-damaged"]).data();
+    restore_orders(&broker, address, &["--skip-damaged"]).data();
     broker.finish();
 }
 
@@ -279,7 +288,85 @@ fn neither_a_long_group_id_nor_a_full_share_holds_up_a_restore() {
         .with("object_store.url", &bucket_of(&bucket))
         .with("group.max_offsets_bytes", "64KiB");
     let broker = Broker::of(options.start().unwrap(), dir);
-    restore_copy(&broker, &address, &[]).data();
+    restore_orders(&broker, &address, &[]).data();
+    broker.finish();
+}
+
+#[test]
+fn a_restore_whose_backup_has_expired_says_so() {
+    let bucket = test_dir();
+    let source = start_one(&bucket);
+    run_ctl(&source, &words("topic create orders -p 1 --yes"));
+    kcat_produce(&source.bootstrap(), TOPIC, "none", "a:1\n");
+    let backup = run_json(&source, &words("backup create --yes")).data();
+    let address = backup["address"].as_str().unwrap();
+
+    // The missing object keeps the restore from ending.
+    fs::remove_file(find_object(address, 0)).unwrap();
+    let broker = start_one(&bucket);
+    restore_orders(&broker, address, &["--no-wait"]).data();
+    let delete = format!("backup delete {} --yes", backup["backup_id"]);
+    run_ctl(&source, &words(&delete));
+
+    let stuck = wait::until("the restore is stuck", CHANGE_BOUND, || {
+        let status = run_json(&broker, &["backup", "restore-status"]).data();
+        (status["topics"][0]["phase"] == "stuck").then_some(status)
+    });
+    let status = stuck.unwrap().to_string();
+    assert!(status.contains("has expired or was deleted"), "{status}");
+    broker.finish();
+    source.finish();
+}
+
+#[test]
+fn the_empty_backup_of_a_new_cluster_is_not_taken_for_that_of_the_lost_one() {
+    let bucket = test_dir();
+    let lost = start_one(&bucket);
+    run_ctl(&lost, &words("topic create orders -p 1 --yes"));
+    let old_address = back_up(&lost);
+    lost.finish();
+
+    let broker = start_one(&bucket);
+    let new_address = back_up(&broker);
+    let list = run_json(&broker, &["backup", "list", &bucket_of(&bucket)]).data();
+    let found = &list["found"];
+    assert_eq!(found[0]["address"], old_address.as_str(), "{list}");
+    assert_eq!(found[0]["own"], false);
+    assert_eq!(found[0]["newest"]["topics"], 1);
+    assert_eq!(found[1]["own"], true);
+
+    let refused = run_json(&broker, &["backup", "restore", &new_address, "--yes"]);
+    assert_eq!(refused.code, 11, "{refused:?}");
+    assert!(refused.stdout.contains("has no topics"), "{refused:?}");
+    broker.finish();
+}
+
+#[test]
+fn a_topic_that_was_created_again_does_not_hide_the_backup_of_the_earlier_one() {
+    let bucket = test_dir();
+    let broker = start_one(&bucket);
+    let bootstrap = broker.bootstrap();
+    let delete = words("topic delete orders --checks=warn --yes");
+    let mut backups = Vec::new();
+    for records in ["a:1\nb:2\n", "stray:3\n"] {
+        run_ctl(&broker, &words("topic create orders -p 1 --yes"));
+        kcat_produce(&bootstrap, TOPIC, "none", records);
+        backups.push(run_json(&broker, &words("backup create --yes")).data());
+        run_ctl(&broker, &delete);
+    }
+    let address = backups[0]["address"].as_str().unwrap();
+    let good = backups[0]["backup_id"].to_string();
+
+    let refused = restore_orders(&broker, address, &[]);
+    assert_eq!(refused.code, 11, "{refused:?}");
+    assert!(refused.stdout.contains(&good), "{refused:?}");
+    restore_orders(&broker, address, &["--backup", &good]).data();
+
+    // The restored topic has another id too, but is the one that the operator has chosen.
+    back_up(&broker);
+    run_ctl(&broker, &delete);
+    restore_orders(&broker, address, &[]).data();
+    assert_records_eq!(kcat_consume(&bootstrap, TOPIC), "a:1\nb:2\n");
     broker.finish();
 }
 
@@ -342,6 +429,7 @@ fn a_restore_neither_promotes_an_existing_user_nor_drops_a_denial() {
         &lost,
         &words("acl create --deny shop --operation write --topic secret --yes"),
     );
+    run_ctl(&lost, &words("topic create orders -p 1 --yes"));
     let address = back_up(&lost);
     lost.finish();
 
@@ -396,7 +484,7 @@ fn a_restore_that_does_not_fit_on_a_disk_is_blocked() {
 }
 
 #[test]
-fn an_exactly_once_pipeline_skips_no_input_after_a_restore() {
+fn an_exactly_once_pipeline_copies_each_input_once_across_a_restore() {
     let bucket = test_dir();
     let mut lost = start_one(&bucket);
     let admin = lost.admin_address().unwrap().to_string();
@@ -618,7 +706,11 @@ fn back_up(node: &Node) -> String {
 
 /// Restores `orders` as `copy`.
 fn restore_copy(node: &Node, address: &str, flags: &[&str]) -> Ended {
-    let mut arguments = words("backup restore --topic orders --as copy --yes");
+    restore_orders(node, address, &[flags, &["--as", "copy"]].concat())
+}
+
+fn restore_orders(node: &Node, address: &str, flags: &[&str]) -> Ended {
+    let mut arguments = words("backup restore --topic orders --yes");
     arguments.push(address);
     arguments.extend_from_slice(flags);
     run_json(node, &arguments)

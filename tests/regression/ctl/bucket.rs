@@ -29,7 +29,7 @@ fn restart_with(three: &mut Three, id: usize, bucket: &Path) {
     node.stop().unwrap();
     node.set(KEY, &url_of(bucket));
     node.start().unwrap();
-    let healthy = three.run(&["health", "--wait=1m"]);
+    let healthy = three.run(&["wait", "healthy", "--within=1m"]);
     assert_eq!(healthy.code, 0, "{healthy:?}");
 }
 
@@ -101,7 +101,7 @@ fn a_check_finds_a_bucket_that_is_not_shared_or_not_usable() {
 fn snapshots_are_stored_and_pruned_and_a_node_starts_from_one() {
     let mut three = start();
     three.create_topic("orders");
-    let health = three.data(&["health", "--wait=1m", "-o", "json"]);
+    let health = three.data(&["wait", "healthy", "--within=1m", "-o", "json"]);
     assert!(health["bucket_snapshot_age_ms"].is_null(), "{health}");
     let snapshots = prefix_of(&three).join("snapshots");
     let mut expected = Vec::new();
@@ -139,7 +139,7 @@ fn snapshots_are_stored_and_pruned_and_a_node_starts_from_one() {
     let restored = three.restore(3, &url_of(&snapshots), &peers, &["--yes", "-o", "json"]);
     assert_eq!(restored.data()["files"][0]["path"], url_of(&newest));
     three.cluster.node_mut(3).start().unwrap();
-    three.data(&["health", "--wait=1m", "-o", "json"]);
+    three.data(&["wait", "healthy", "--within=1m", "-o", "json"]);
     let log = fs::read_to_string(three.cluster.node(3).log()).unwrap();
     assert!(log.contains("restoring this node from a snapshot"));
     three.finish();
@@ -172,7 +172,7 @@ fn snapshots_in_the_bucket_are_listed_downloaded_and_deleted_without_their_node(
         "snapshot",
         "download",
         &of_dead_node,
-        "--to",
+        "--save",
         file.to_str().unwrap(),
     ];
     let downloaded = three.run(&download);

@@ -73,7 +73,7 @@ fn no_command_on_a_second_cluster_harms_the_records_or_backups_of_the_first() {
     for is_restored in [false, true] {
         if is_restored {
             second.change(&format!("backup restore {address}"));
-            second.change("backup resume-retention --all");
+            second.change("backup resume-retention --all --accept-data-loss");
             assert_records_eq!(second.count_records(), 2);
         } else {
             second.create_topic();
@@ -310,7 +310,7 @@ fn a_cluster_that_cannot_read_its_bucket_is_unhealthy_although_no_upload_is_pend
     site.node.set("tier.delete_after", "1h");
     site.node.set("tier.sweep_interval", "1d");
     site.node.start().unwrap();
-    site.run("health --wait=1m -o json").data();
+    site.run("wait healthy --within 1m -o json").data();
 
     fs::rename(&mounted, &unmounted).unwrap();
     site.await_finding("BUCKET_UNREADABLE");
@@ -318,7 +318,7 @@ fn a_cluster_that_cannot_read_its_bucket_is_unhealthy_although_no_upload_is_pend
     assert_eq!(counter(&site.node, "chronik_tier_bucket_unreadable"), 1);
 
     fs::rename(&unmounted, &mounted).unwrap();
-    site.run("health --wait=1m -o json").data();
+    site.run("wait healthy --within 1m -o json").data();
     assert_records_eq!(site.count_records(), 1);
 }
 

@@ -52,7 +52,9 @@ fn the_admin_port_is_discovered_and_used_only_if_it_is_the_clusters_own() {
     );
     home.check_round_trip();
     assert_eq!(
-        home.succeed(&format!("context prompt -b {kafka}")),
+        home.succeed(&format!(
+            "context show --columns prompt --no-headers -b {kafka}"
+        )),
         "default\n"
     );
 

@@ -50,7 +50,7 @@ fn assert_commands_name_the_lost_quorum(three: &Three) {
     let server = ["--admin=none", &server];
     let table = [
         (admin, "health"),
-        (admin, "raft step-down --group orders/0 --yes"),
+        (admin, "raft step-down orders/0 --yes"),
         (admin, "node describe 1"),
         (admin, "wait leader orders/0 --within 1ms"),
         (admin, "topic create more --yes"),

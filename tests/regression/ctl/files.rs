@@ -39,13 +39,13 @@ const CHANGES: [&str; 12] = [
     "config set --cluster log.retention.ms=N0d",
     "acl create --allow userN --allow billing --operation read,write --topic shop. --prefixed",
     "acl delete --principal billing",
-    "quota set --user billing --producer-byte-rate NMiB/s --request-percentage none",
+    "quota set --user billing producer_byte_rate=NMiB/s request_percentage=none",
     "quota delete --user billing",
     "group seek billing --topic shop.orders --partition 0 --to N",
     "group seek billing --topic shop.orders --to end",
     "group seek billing --topic shopping --to start",
     "group delete billing",
-    "apply -f kafka.toml",
+    "apply kafka.toml",
 ];
 
 /// One broker, and a home directory whose current context leads to it.
@@ -179,17 +179,13 @@ fn a_tenant_gets_no_incomplete_export_and_finishes_an_apply_that_was_denied_half
         1,
         "all topics that match *",
     );
-    home.fail(
-        &format!("export --match shop.* {tenant}"),
-        1,
-        "listing ACLs",
-    );
-    home.succeed(&format!("export --match shop.* --only topics {tenant}"));
+    home.fail(&format!("export shop.* {tenant}"), 1, "listing ACLs");
+    home.succeed(&format!("export shop.* --only topics {tenant}"));
 
     // The Kafka protocol has no dry run for ACLs, so this denial comes after the topics are created.
     home.succeed("acl create --allow tenant --operation describe,alter-configs --cluster --yes");
     fs::write(home.path("kafka.toml"), FILE).unwrap();
-    let apply = format!("apply -f kafka.toml --yes {tenant}");
+    let apply = format!("apply kafka.toml --yes {tenant}");
     home.fail(&apply, 1, "stopped: creating ACLs");
     home.succeed("topic describe shop.orders");
 
@@ -204,7 +200,7 @@ fn a_tenant_gets_no_incomplete_export_and_finishes_an_apply_that_was_denied_half
 
     home.succeed("acl create --allow tenant --operation alter --cluster --yes");
     home.succeed(&apply);
-    home.succeed("diff -f kafka.toml");
+    home.succeed("diff kafka.toml");
 
     let plan = home.succeed("user delete tenant --dry-run");
     assert!(plan.contains("cannot be undone"), "{plan}");
@@ -217,8 +213,8 @@ fn a_tenant_gets_no_incomplete_export_and_finishes_an_apply_that_was_denied_half
 
 fn apply_file(home: &Home, text: &str) {
     fs::write(home.path("kafka.toml"), text).unwrap();
-    home.succeed("apply -f kafka.toml --yes");
-    home.succeed("diff -f kafka.toml");
+    home.succeed("apply kafka.toml --yes");
+    home.succeed("diff kafka.toml");
 }
 
 fn check_copy(source: &Home, empty: &Home) {
@@ -227,11 +223,7 @@ fn check_copy(source: &Home, empty: &Home) {
     assert_eq!(empty.succeed("export"), exported);
 
     fs::write(empty.path("kafka.toml"), FILE).unwrap();
-    assert!(
-        empty
-            .succeed("apply -f kafka.toml")
-            .contains("nothing to do")
-    );
+    assert!(empty.succeed("apply kafka.toml").contains("nothing to do"));
 }
 
 fn check_drift(home: &Home) {
@@ -247,11 +239,11 @@ fn check_drift(home: &Home) {
         ("\"shop.\"", "\"shop.*\"", 11, "NO_EFFECT"),
     ] {
         fs::write(home.path("wrong.toml"), FILE.replace(old, new)).unwrap();
-        home.fail("apply -f wrong.toml --yes", code, message);
+        home.fail("apply wrong.toml --yes", code, message);
     }
     for (line, other) in [
         (
-            "apply -f kafka.toml",
+            "apply kafka.toml",
             "topic alter shop.orders --set segment.ms=2h",
         ),
         (
@@ -260,7 +252,7 @@ fn check_drift(home: &Home) {
         ),
         (
             "quota delete --user billing",
-            "quota set --user billing --request-percentage 30",
+            "quota set --user billing request_percentage=30",
         ),
     ] {
         let output = home.confirm_after(line, || {
@@ -269,32 +261,28 @@ fn check_drift(home: &Home) {
         assert!(output.contains("STALE"), "{line}: {output}");
     }
 
-    home.fail("diff -f kafka.toml", 10, "needs 5 changes");
+    home.fail("diff kafka.toml", 10, "needs 5 changes");
     apply_file(home, FILE);
     assert_eq!(home.succeed("export"), original);
 }
 
 fn check_prune(home: &Home) {
     let original = home.succeed("export");
-    fs::write(
-        home.path("shop.toml"),
-        home.succeed("export --match shop.*"),
-    )
-    .unwrap();
+    fs::write(home.path("shop.toml"), home.succeed("export shop.*")).unwrap();
     home.succeed("topic create shop.old -p 1 -r 1 --yes");
     home.succeed("acl create --allow old --operation read --topic shop.old --yes");
-    home.succeed("diff -f shop.toml");
-    home.fail("diff -f shop.toml --prune", 10, "delete topic shop.old");
-    home.fail("apply -f kafka.toml --prune --yes", 2, "needs a match");
-    home.fail("apply -f shop.toml --prune --yes", 11, "HASH_REQUIRED");
+    home.succeed("diff shop.toml");
+    home.fail("diff shop.toml --prune", 10, "delete topic shop.old");
+    home.fail("apply kafka.toml --prune --yes", 2, "needs a match");
+    home.fail("apply shop.toml --prune --yes", 11, "HASH_REQUIRED");
 
     let plan_prune = || {
-        let plan = home.succeed("apply -f shop.toml --prune --dry-run");
+        let plan = home.succeed("apply shop.toml --prune --dry-run");
         let (_, hash) = plan.split_once("--hash ").unwrap();
-        format!("apply -f shop.toml --prune --yes --hash {}", &hash[..16])
+        format!("apply shop.toml --prune --yes --hash {}", &hash[..16])
     };
     let outdated = plan_prune();
-    home.succeed("quota set --user shop.old --producer-byte-rate 1MiB/s --yes");
+    home.succeed("quota set --user shop.old producer_byte_rate=1MiB/s --yes");
     home.fail(&outdated, 12, "have changed");
 
     home.succeed(&plan_prune());

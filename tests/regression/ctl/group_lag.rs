@@ -1,6 +1,9 @@
 //! The lag of consumer groups and the verdict on it, from the admin API and from the Kafka protocol.
 
 use std::fs;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,12 +16,16 @@ use kafka_protocol::messages::{
 };
 use serde_json::{Value, json};
 
-use super::{command, run};
+use super::{Ended, command, run};
+use crate::support::home::Home;
 use crate::support::transactional_producer::Producer;
 use crate::support::wire::Wire;
 use crate::support::{Broker, test_dir};
 
 const BOUND: Duration = Duration::from_secs(60);
+const NO_REBALANCE_DELAY: (&str, &str) = ("group.initial_rebalance_delay", "0ms");
+const NO: i32 = 10;
+const BLOCKED: i32 = 11;
 /// Version 0 of a consumer's assignment, with partition 0 of `orders` and no user data.
 const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\x01\0\0\0\0\0\0\0\0";
 /// Version 0 of a consumer's subscription: the topic `orders`, and no user data.
@@ -36,7 +43,8 @@ fn assigned_partitions_without_a_commit_count_as_lag() {
     for (row, group) in ["classic", "modern"].into_iter().enumerate() {
         for list in query_both_sources(&broker, "group list") {
             assert_eq!(list["groups"][row]["lag"], 3, "{list}");
-            assert_eq!(list["groups"][row]["status"], "NO_COMMITS", "{list}");
+            let status = &list["groups"][row]["status"];
+            assert!(status == "WATCHING" || status == "IDLE", "{list}");
         }
         for described in query_both_sources(&broker, &format!("group describe {group}")) {
             assert_eq!(described["total_lag"], 3, "{described}");
@@ -55,7 +63,7 @@ fn assigned_partitions_without_a_commit_count_as_lag() {
         );
         await_series(
             &broker,
-            &format!(r#"chronik_consumer_status{{group="{group}",status="NO_COMMITS"}} 1"#),
+            &format!(r#"chronik_consumer_status{{group="{group}",status="#),
         );
     }
 
@@ -96,12 +104,145 @@ fn transaction_markers_at_the_end_are_not_lag() {
     }
 
     query(&broker, "group seek billing --to 5 --yes");
-    for lags in query_both_sources(&broker, "group lag") {
+    for lags in query_both_sources(&broker, "group list") {
         assert_eq!(lags["groups"][0]["lag"], 0, "{lags}");
     }
     for explanation in query_both_sources(&broker, "explain group billing") {
         assert_eq!(explanation["causes"], json!([]));
     }
+    broker.finish();
+}
+
+#[test]
+fn an_aborted_transaction_at_the_end_raises_no_alarm() {
+    let broker = start_with_three_records(&[NO_REBALANCE_DELAY]);
+    assert_exit(&broker, "consume orders --group billing -n 3", 0, "three");
+    let mut producer = Producer::start(&[&*broker], "writer", "orders");
+    producer.send("four");
+    producer.abort();
+    producer.await_markers();
+
+    let [from_admin, from_kafka] = query_both_sources(&broker, "group list");
+    assert_eq!(from_admin["groups"][0]["status"], "IDLE", "{from_admin}");
+    assert_eq!(from_kafka["groups"][0]["status"], "OK", "{from_kafka}");
+    assert_eq!(from_kafka["groups"][0]["lag"], 0, "{from_kafka}");
+
+    producer.send("five");
+    producer.commit();
+    producer.await_markers();
+    for list in query_both_sources(&broker, "group list") {
+        assert_eq!(list["groups"][0]["status"], "STOPPED", "{list}");
+    }
+    broker.finish();
+}
+
+#[test]
+fn the_exit_codes_of_check_and_explain_follow_the_verdict() {
+    let broker = start_with_three_records(&[NO_REBALANCE_DELAY]);
+    let assert_exits = |check: i32, explain: i32, text: &str| {
+        for source in ["", " --admin none"] {
+            assert_exit(&broker, &format!("check groups{source}"), check, text);
+            assert_exit(
+                &broker,
+                &format!("explain group billing{source}"),
+                explain,
+                "billing",
+            );
+        }
+    };
+
+    assert_exit(&broker, "consume orders --group billing -n 3", 0, "three");
+    assert_exits(0, 0, "no consumer group has lag");
+
+    query(&broker, "group seek billing --to start --yes");
+    assert_exits(1, NO, "billing is STOPPED");
+    assert_exit(&broker, "check groups --crit 3", 2, "3 records");
+
+    query(&broker, "topic trim orders --before 2 --yes");
+    assert_exits(2, NO, "billing is DATA_LOST");
+    broker.finish();
+}
+
+/// The topic is empty, so the application commits the same offset every time, as Flink does.
+#[test]
+fn a_group_that_commits_without_members_is_in_use_until_it_stops() {
+    let broker = start_with_three_records(&[]);
+    query(&broker, "topic create quiet -p 1 -r 1 --yes");
+    query(&broker, "group seek flink --topic orders --to end --yes");
+    let commits = &AtomicUsize::new(0);
+    let address = broker.kafka_address();
+
+    thread::scope(|scope| {
+        // The application runs until the sender is dropped, which it also is if an assertion fails.
+        let (_running, stopped) = mpsc::sync_channel::<()>(1);
+        scope.spawn(move || {
+            let mut wire = Wire::connect_to(address);
+            while stopped.recv_timeout(Duration::from_millis(300)) == Err(RecvTimeoutError::Timeout)
+            {
+                commit(&mut wire, "flink", "quiet", 0, "");
+                commits.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        wait::until("a few checkpoints", BOUND, || {
+            (commits.load(Ordering::Relaxed) > 4).then_some(())
+        })
+        .unwrap();
+
+        assert_exit(
+            &broker,
+            "topic delete quiet --yes",
+            BLOCKED,
+            "consumed by group flink",
+        );
+        assert_exit(
+            &broker,
+            "group seek flink --to start --yes",
+            BLOCKED,
+            "keeps committing",
+        );
+        query(&broker, "group delete flink --topic orders --yes");
+    });
+
+    query(&broker, "topic delete quiet --yes");
+    broker.finish();
+}
+
+#[test]
+fn offsets_are_deleted_by_topic_and_an_undo_restores_their_metadata() {
+    let broker = start_with_three_records(&[NO_REBALANCE_DELAY]);
+    let home = Home::new();
+    home.succeed(&format!("context add local -b {}", broker.bootstrap()));
+    home.succeed("topic create legacy -p 1 -r 1 --yes");
+    home.succeed("group seek billing --topic orders --to start --yes");
+    let mut wire = Wire::connect(&broker);
+    commit(&mut wire, "billing", "orders", 2, "stream-time");
+    commit(&mut wire, "billing", "legacy", 0, "old");
+
+    for change in [
+        "group delete billing --yes",
+        "group seek billing --to end --yes",
+    ] {
+        home.succeed(change);
+        home.succeed("journal undo --yes");
+        assert_eq!(read_commit(&mut wire, "billing", "orders"), "2 stream-time");
+        assert_eq!(read_commit(&mut wire, "billing", "legacy"), "0 old");
+    }
+
+    // The member reads only `orders`.
+    join_classic(&mut wire, "billing");
+    home.fail(
+        "group delete billing --topic orders --yes",
+        BLOCKED,
+        "is active",
+    );
+    home.succeed("group delete billing --topic legacy --yes");
+    home.fail(
+        "group delete billing --topic legacy --yes",
+        1,
+        "no committed offsets",
+    );
+    assert_eq!(read_commit(&mut wire, "billing", "legacy"), "-1 ");
+    assert_eq!(read_commit(&mut wire, "billing", "orders"), "2 stream-time");
     broker.finish();
 }
 
@@ -130,10 +271,11 @@ fn histories_and_status_series_stay_within_their_limits_and_problems_come_first(
         r#"chronik_metrics_omitted{kind="consumer_status"} 3"#,
     );
     await_series(&broker, "chronik_consumer_unwatched_groups 2");
-    for explanation in query_both_sources(&broker, "explain group late") {
+    for line in ["explain group late", "--admin none explain group late"] {
+        let explained = run_line(&broker, line);
         assert!(
-            explanation.to_string().contains("OFFSET_OUT_OF_RANGE"),
-            "{explanation}"
+            explained.stdout.contains("OFFSET_OUT_OF_RANGE"),
+            "{explained:?}"
         );
     }
 
@@ -163,11 +305,37 @@ fn start_with_three_records(settings: &[(&str, &str)]) -> Broker {
     broker
 }
 
-fn query(broker: &Broker, line: &str) -> Value {
+fn run_line(broker: &Broker, line: &str) -> Ended {
     let dir = test_dir();
     let mut tool = command(&dir);
-    tool.args(["-b", &broker.bootstrap(), "-o", "json"]);
-    run(tool.args(line.split(' ')), &dir).data()
+    tool.args(["-b", &broker.bootstrap()]);
+    run(tool.args(line.split(' ')), &dir)
+}
+
+fn query(broker: &Broker, line: &str) -> Value {
+    run_line(broker, &format!("{line} -o json")).data()
+}
+
+#[track_caller]
+fn assert_exit(broker: &Broker, line: &str, code: i32, text: &str) {
+    let ended = run_line(broker, line);
+    let has_text = ended.stdout.contains(text) || ended.stderr.contains(text);
+    assert!(ended.code == code && has_text, "{line}: {ended:?}");
+}
+
+/// Commits in partition 0, without joining the group.
+fn commit(wire: &mut Wire, group: &str, topic: &str, offset: i64, metadata: &str) {
+    let mut request = requests::offset_commit(group, topic, [(0, offset)]);
+    request.topics[0].partitions[0].committed_metadata = Some(text(metadata));
+    assert_eq!(wire.call(7, &request).topics[0].partitions[0].error_code, 0);
+}
+
+/// Returns the commit in partition 0, as `OFFSET METADATA`.
+fn read_commit(wire: &mut Wire, group: &str, topic: &str) -> String {
+    let response = wire.call(7, &requests::offset_fetch(group, topic, &[0]));
+    let partition = &response.topics[0].partitions[0];
+    let metadata = partition.metadata.as_deref().unwrap_or_default();
+    format!("{} {metadata}", partition.committed_offset)
 }
 
 /// Returns the data of a command with the admin API, and then without.

@@ -127,7 +127,13 @@ fn a_node_that_was_once_started_without_its_volume_continues_with_it() {
     // A replica that went to the empty directory now would be lost when the volume comes back.
     await_output(&three, &["doctor"], "MAJORITY_LOST");
     create_on(&three, "elsewhere", &[2]);
-    let moved = three.run(&["partition", "reassign", "elsewhere/0", "--to=3", "--yes"]);
+    let moved = three.run(&[
+        "partition",
+        "reassign",
+        "elsewhere/0",
+        "--to-node=3",
+        "--yes",
+    ]);
     assert_ne!(moved.code, 0, "{moved:?}");
     assert!(format!("{moved:?}").contains("with its volume"));
     // The cluster becomes healthy below only if this topic avoids the node too.
@@ -195,7 +201,7 @@ fn an_earlier_volume_is_refused_after_a_reassignment_to_the_later_one() {
     create_on(&three, TOPIC, &[2]);
     restart_without_volume(&mut three);
     await_healthy(&three);
-    let moved = three.run(&["partition", "reassign", "orders/0", "--to=3", "--yes"]);
+    let moved = three.run(&["partition", "reassign", "orders/0", "--to-node=3", "--yes"]);
     assert_eq!(moved.code, 0, "{moved:?}");
     assert_earlier_volume_is_refused(three);
 }
@@ -534,6 +540,6 @@ fn await_bootstrap_voter(node: &Node) {
 }
 
 fn await_healthy(three: &Three) {
-    let health = three.run(&["health", "--wait=100s"]);
+    let health = three.run(&["wait", "healthy", "--within=100s"]);
     assert_eq!(health.code, 0, "{health:?}");
 }

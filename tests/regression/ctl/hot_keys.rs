@@ -21,7 +21,7 @@ fn the_sample_covers_one_span_of_time_and_stays_within_its_budget() {
     let top_keys = |over: &str| {
         run_json(
             &node,
-            &["top", "keys", "orders", "--over", over, "--for", "1m"],
+            &["top", "keys", "orders", "--since", over, "--for", "1m"],
         )
         .data()
     };

@@ -66,8 +66,7 @@ fn a_slow_disk_and_a_quota_are_blamed_on_their_phases() {
         "set",
         "--user",
         "ANONYMOUS",
-        "--producer-byte-rate",
-        "1KiB/s",
+        "producer_byte_rate=1KiB/s",
         "--yes",
     ]);
     assert_eq!(quota.code, 0, "{quota:?}");

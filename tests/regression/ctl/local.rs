@@ -93,7 +93,7 @@ fn a_local_cluster_moves_from_taken_ports_and_keeps_its_data() {
     let _ports = lock_local_ports();
     let home = LocalHome { dir: test_dir() };
     let first = home.run("cluster up -o json").data();
-    home.run("health --wait=1m -o json").data();
+    home.run("wait healthy --within 1m -o json").data();
     home.run("topic create kept --yes -o json").data();
     home.run("cluster down -o json").data();
 
@@ -307,13 +307,14 @@ fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
         shell.env("HOME", dir.path());
         run(shell.env("PATH", server().parent().unwrap()), &dir)
     };
-    let up = typed(r#"chronikctl cluster up --nodes 1 --dir "Ann's nodes" --program ./candidate"#);
+    let up =
+        typed(r#"chronikctl cluster up --nodes 1 --data-dir "Ann's nodes" --program ./candidate"#);
     assert_eq!(up.code, 0, "{up:?}");
 
     let noted = fs::read(dir.path().join("Ann's nodes/cluster.json")).unwrap();
     let noted: Value = serde_json::from_slice(&noted).unwrap();
     let pid = u32::try_from(noted["nodes"][0]["pid"].as_u64().unwrap()).unwrap();
-    let renamed = typed(r#"chronikctl cluster up --dir "Ann's nodes" --name other"#);
+    let renamed = typed(r#"chronikctl cluster up --data-dir "Ann's nodes" --name other"#);
     let down = typed(up.stdout.lines().last().unwrap());
     if process_exists(pid) {
         terminate(pid, Duration::from_secs(60)).unwrap();
@@ -376,6 +377,7 @@ fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
     let healthy = await_progress();
     let topics = ctl(&["topic", "list", "--sort", "size", "-o", "json"]);
     let record = ctl(&["consume", "shop.orders", "-n", "1", "-o", "jsonl"]);
+    let group = ctl(&["group", "describe", "shop-fulfillment", "-o", "json"]);
     kill(&up.json()["data"]["nodes"][0]);
 
     let degraded = await_progress();
@@ -403,6 +405,7 @@ fn demo_traffic_survives_a_killed_node_and_ends_with_the_cluster() {
     assert_eq!(largest["name"], "shop.page-views", "{topics:?}");
     assert!(largest["records_in_per_second"].is_u64(), "{topics:?}");
 
+    assert!(group.stdout.contains("\"shop-fulfillment-2\""), "{group:?}");
     for part in ["customer-", "total_cents", "trace-id"] {
         assert!(record.stdout.contains(part), "{record:?}");
     }

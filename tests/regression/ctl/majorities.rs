@@ -246,9 +246,7 @@ fn kill_and_await_detection(three: &mut Three, node: usize) {
 }
 
 fn leader_view(three: &Three, group: &str) -> Option<Value> {
-    let status = three
-        .run(&["raft", "status", "--group", group, "-o", "json"])
-        .json();
+    let status = three.run(&["raft", "status", group, "-o", "json"]).json();
     let mut views = status["data"]["groups"][0]["views"].as_array()?.iter();
     views.find(|view| view["role"] == "leader").cloned()
 }

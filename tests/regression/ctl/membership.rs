@@ -38,8 +38,8 @@ fn a_deposed_leader_does_not_complete_a_cancelled_reassignment() {
     create_on(&five, TOPIC, &ALL);
     let held = write_records(&five, TOPIC, "before");
     wait::until("the metadata leader on node 5", CHANGE_BOUND, || {
-        five.run(&["raft", "transfer", "-g", "meta", "--to", "5", "--yes"]);
-        let status = five.data(&["raft", "status", "-g", "meta", "-o", "json"]);
+        five.run(&["raft", "step-down", "meta", "--to-node", "5", "--yes"]);
+        let status = five.data(&["raft", "status", "meta", "-o", "json"]);
         (status["groups"][0]["leader"] == 5).then_some(())
     })
     .unwrap();
@@ -349,7 +349,7 @@ fn reassign(five: &Three, nodes: Option<&[i32]>) {
 fn await_voters(five: &Three, voters: &[u64]) {
     let mut last = None;
     let found = wait::until("the voters", CHANGE_BOUND, || {
-        let status = five.run_on(&[5], &["raft", "status", "-g", "orders/0", "-o", "json"]);
+        let status = five.run_on(&[5], &["raft", "status", "orders/0", "-o", "json"]);
         let status = last.insert(status).json();
         let views = status["data"]["groups"][0]["views"].as_array()?;
         let view = views.iter().find(|view| view["node_id"] == 2)?;

@@ -83,7 +83,7 @@ fn migrate(source: &Node, also_found: &[&str]) {
     });
     let records = records.unwrap();
 
-    let (exit, found) = codes(&ctl("migrate check --from old -o json"));
+    let (exit, found) = codes(&ctl("migrate check old -o json"));
     let common = [
         "ACL_MISSING",
         "ACLS_NOT_ENFORCED",
@@ -97,7 +97,7 @@ fn migrate(source: &Node, also_found: &[&str]) {
     );
 
     let assert_verify = |exit: i32, expected: &[&str]| {
-        let ended = ctl("migrate verify --from old --prefix old. -o json");
+        let ended = ctl("migrate verify old --prefix old. -o json");
         let expected = expected.iter().map(ToString::to_string).collect();
         assert_eq!(codes(&ended), (exit, expected), "{ended:?}");
     };
@@ -145,7 +145,7 @@ fn migrate(source: &Node, also_found: &[&str]) {
         "prices",
         &compacted,
     );
-    let (_, found) = codes(&ctl("migrate check --from old -o json"));
+    let (_, found) = codes(&ctl("migrate check old -o json"));
     assert!(
         found.contains("COMPACTION_HEAD")
             && found.contains("COMPACTION_LAG")

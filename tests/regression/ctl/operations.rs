@@ -19,9 +19,7 @@ fn members_are_added_and_removed_and_the_quorum_is_reported() {
     let third = ALL.iter().find(|id| !held.contains(&(**id as u64)));
     let third = third.expect("a node without a replica").to_string();
     let member = |change: &str, node: &str, group: &str| {
-        let line = [
-            "raft", "member", change, node, "--group", group, "--yes", "-o", "json",
-        ];
+        let line = ["raft", "member", change, group, node, "--yes", "-o", "json"];
         three.run(&line)
     };
     let added = member("add", &third, "orders/0").data();
@@ -33,10 +31,6 @@ fn members_are_added_and_removed_and_the_quorum_is_reported() {
     assert_eq!(replicas(&three).len(), 3);
     assert_eq!(
         failed_check(&member("add", &third, "orders/0")),
-        "ALREADY_VOTER"
-    );
-    assert_eq!(
-        failed_check(&member("promote", &third, "orders/0")),
         "ALREADY_VOTER"
     );
     for node in held.iter().map(ToString::to_string) {
@@ -67,10 +61,6 @@ fn members_are_added_and_removed_and_the_quorum_is_reported() {
     assert_eq!(drained.code, 0, "{drained:?}");
     let demoted = member("remove", &other, "meta").data();
     assert_eq!(demoted["verified"], true, "{demoted}");
-    assert_eq!(
-        failed_check(&member("add", &other, "meta")),
-        "ALREADY_LEARNER"
-    );
     wait::until("a learner", CHANGE_BOUND, || {
         let views = meta(&three)["views"].clone();
         let learns = |view: &Value| {
@@ -85,7 +75,7 @@ fn members_are_added_and_removed_and_the_quorum_is_reported() {
             .then_some(())
     })
     .unwrap();
-    let promoted = member("promote", &other, "meta").data();
+    let promoted = member("add", &other, "meta").data();
     assert_eq!(promoted["verified"], true, "{promoted}");
     three.finish();
 }
@@ -97,9 +87,9 @@ fn config_trim_and_restart_check_work_and_a_bundle_gives_the_same_findings() {
     records(&three);
     let safe = three.run(&["node", "restart-check", "2", "-o", "json"]);
     assert_eq!(safe.data()["safe"], true);
-    let clocks = three.run(&["check", "clock", "-f", "json"]);
+    let clocks = three.run(&["check", "clock", "-o", "json"]);
     assert_eq!(clocks.json()["data"]["status"], "OK", "{clocks:?}");
-    let extra = three.data(&["status", "--extra", "-o", "json"])["extra"].clone();
+    let extra = three.data(&["status", "--all", "-o", "json"])["extra"].clone();
     assert_eq!(
         extra["systems"].as_array().map(Vec::len),
         Some(3),
@@ -116,7 +106,7 @@ fn config_trim_and_restart_check_work_and_a_bundle_gives_the_same_findings() {
     })
     .unwrap();
     let bundle = three.run(&[
-        "bundle", "create", "--to", &file, "--since", "1h", "-o", "json",
+        "bundle", "create", "--save", &file, "--since", "1h", "-o", "json",
     ]);
     assert_eq!(bundle.code, 1, "{bundle:?}");
     let unsafe_now = three.run(&["node", "restart-check", "1", "-o", "json"]);
@@ -127,7 +117,7 @@ fn config_trim_and_restart_check_work_and_a_bundle_gives_the_same_findings() {
         // No node is contacted: the bundle is enough.
         _ = three.cluster.node_mut(id).kill();
     }
-    let analyzed = three.run(&["bundle", "analyze", &file, "-o", "json"]);
+    let analyzed = three.run(&["doctor", &file, "-o", "json"]);
     let again = findings(&analyzed);
     for code in ["NODE_UNREACHABLE", "UNDER_REPLICATED"] {
         assert!(
@@ -264,7 +254,7 @@ fn replicas(three: &Three) -> Vec<u64> {
 
 fn meta(three: &Three) -> Value {
     wait::until("a leader of the metadata group", CHANGE_BOUND, || {
-        let status = three.data(&["raft", "status", "--group", "meta", "-o", "json"]);
+        let status = three.data(&["raft", "status", "meta", "-o", "json"]);
         let group = status["groups"][0].clone();
         (!group["leader"].is_null()).then_some(group)
     })

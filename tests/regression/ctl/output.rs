@@ -24,12 +24,12 @@ fn json_output_conforms_to_its_schema() {
         &["status"][..],
         &["health"],
         &["raft", "status", "--all"],
-        &["raft", "step-down", "--group", "orders/0", "--dry-run"],
-        &["raft", "step-down", "--group", "orders/0", "--yes"],
+        &["raft", "step-down", "orders/0", "--dry-run"],
+        &["raft", "step-down", "orders/0", "--yes"],
         &["raft", "history"],
-        &["leaders", "show"],
+        &["partition", "list", "--only", "not-preferred"],
         &["partition", "list"],
-        &["partition", "reassignments"],
+        &["partition", "list", "--only", "reassigning"],
         &["rebalance", "status"],
         &["rebalance", "throttle", "50MiB/s", "--dry-run"],
         &["rebalance", "throttle", "50MiB/s", "--yes"],
@@ -38,7 +38,6 @@ fn json_output_conforms_to_its_schema() {
         &["rebalance", "resume", "7", "--yes"],
         &["rebalance", "rollback", "7", "--yes"],
         &["rebalance", "verify", &file],
-        &["rebalance", "diff", &file],
         &["leaders", "balance", "--dry-run"],
         &["journal"],
         &[
@@ -51,11 +50,11 @@ fn json_output_conforms_to_its_schema() {
         ],
         &["node", "list"],
         &["node", "describe", "2"],
-        &["node", "log-level", "2", "info", "--yes"],
+        &["config", "set", "--node", "2", "log.level=info", "--yes"],
         &["topic", "list", "--sample", "1ms"],
         &["topic", "describe", "orders", "--sample", "1ms"],
         &["snapshot", "create", "--yes"],
-        &["raft", "snapshot", "--group", "meta", "--yes"],
+        &["raft", "snapshot", "meta", "--yes"],
         &["snapshot", "list"],
         &["snapshot", "inspect", "1/7"],
         &["topic", "create", "more", "--yes"],
@@ -68,7 +67,8 @@ fn json_output_conforms_to_its_schema() {
         &["group", "list"],
         &["context", "list"],
         &["context", "show"],
-        &["version", "--nodes"],
+        &["upgrade", "status"],
+        &["version"],
     ];
 
     let mut schemas: BTreeMap<String, jsonschema::Validator> = BTreeMap::new();
@@ -151,8 +151,8 @@ fn invalid_arguments_exit_with_2() {
         &["stats"][..],
         &["raft"],
         &["raft", "step-down"],
-        &["raft", "step-down", "--group", "meta", "-w"],
-        &["health", "--wait=soon"],
+        &["raft", "step-down", "meta", "-w"],
+        &["wait", "healthy", "--within=soon"],
         &["output-schema", "Colour"],
         &["-c", "nothing", "status"],
         &["-c", "nothing", "topic", "list"],
@@ -164,7 +164,6 @@ fn invalid_arguments_exit_with_2() {
         &["rebalance", "apply", "plan.json", "--throttle", "50"],
         &["rebalance", "pause"],
         &["rebalance", "verify", "no-such-plan.json"],
-        &["rebalance", "diff", "no-such-plan.json"],
         &["snapshot", "delete", "backup.snap"],
         &["snapshot", "restore", "backup.snap", "--data-dir", "d"],
     ];
@@ -230,7 +229,7 @@ fn contexts_pin_their_cluster_and_protect_it() {
         "it is pinned at first use"
     );
 
-    let step_down = ["raft", "step-down", "--group", "meta"];
+    let step_down = ["raft", "step-down", "meta"];
     assert_eq!(ctl(&[&step_down[..], &["--yes"]].concat()).code, 11);
     assert_eq!(
         ctl(&[&step_down[..], &["--confirm", "staging"]].concat()).code,

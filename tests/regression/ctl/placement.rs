@@ -59,12 +59,12 @@ fn a_node_in_maintenance_hands_off_the_metadata_log_and_leads_what_no_other_can(
     );
     assert!(started.stdout.contains("NOT ready to stop"), "{started:?}");
     brokers.await_that("only its single replica to lead", || {
-        brokers.data("node maintenance status")["nodes"][leader as usize - 1]["leaders"] == 1
+        brokers.data("node list")["nodes"][leader as usize - 1]["status"]["leaders"] == 1
     });
     assert!(brokers.leaders("single").contains(&(leader as i32)));
     brokers.succeed("wait healthy --within 1m");
     brokers.expect(
-        &format!("raft transfer --group meta --to {leader} --yes"),
+        &format!("raft step-down meta --to-node {leader} --yes"),
         BLOCKED,
     );
 
@@ -86,7 +86,8 @@ fn traffic_and_maintenance_work_on_kafka() {
     for entry in fs::read_dir(ledgers).unwrap() {
         fs::write(entry.unwrap().path(), "damaged").unwrap();
     }
-    brokers.expect("node maintenance status", 1);
+    let listed = brokers.succeed("node list");
+    assert!(listed.stderr.contains("unknown which nodes"), "{listed:?}");
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn kafka_moves_data_under_load_although_the_tool_is_killed() {
     let original = brokers.replicas("moving");
     load.await_rows(25);
 
-    brokers.succeed("rebalance plan --drain 3 --save plan.json");
+    brokers.succeed("rebalance plan --goal drain --node 3 --save plan.json");
     // The brokers report the disk of this machine, which may fail the check DISK_TOO_FULL.
     let slowly = "rebalance apply plan.json --throttle 1KiB/s --checks warn --yes";
     let dry = brokers.succeed(&format!("{slowly} --dry-run"));
@@ -192,7 +193,7 @@ fn balance_traffic(brokers: &Brokers) {
         "{plan}"
     );
 
-    let plan = brokers.data("rebalance plan --goal traffic --over 10m --save plan.json");
+    let plan = brokers.data("rebalance plan --goal traffic --since 10m --save plan.json");
     assert_eq!(plan["copies"], 0, "{plan}");
     assert_eq!(plan["nodes"][1]["traffic_before"], 0, "{plan}");
     for node in plan["nodes"].as_array().unwrap() {
@@ -202,7 +203,7 @@ fn balance_traffic(brokers: &Brokers) {
         );
     }
 
-    brokers.succeed("rebalance diff plan.json");
+    brokers.succeed("rebalance apply plan.json --dry-run");
     brokers.succeed("rebalance apply plan.json --yes");
     brokers.succeed("leaders balance --yes");
     let leaders = brokers.leaders("orders");
@@ -214,7 +215,7 @@ fn balance_traffic(brokers: &Brokers) {
     brokers.create_topic("state", "-p 1 -r 3 --config cleanup.policy=compact");
     fs::write(brokers.dir.path().join("records"), record.repeat(3_000)).unwrap();
     brokers.succeed("produce state --key-separator : --file records");
-    let plan = brokers.data("rebalance plan --goal traffic --over 10m");
+    let plan = brokers.data("rebalance plan --goal traffic --since 10m");
     assert!(
         (4_800..5_700).contains(&plan["too_hot"]["state/0"].as_u64().unwrap_or(0)),
         "{plan}"
@@ -225,14 +226,14 @@ fn balance_traffic(brokers: &Brokers) {
 fn maintain_node_3(brokers: &mut Brokers) {
     let start = ["node", "maintenance", "start", "3"].join(" ");
     let stop = ["node", "maintenance", "stop", "3", "--yes"].join(" ");
-    let status = ["node", "maintenance", "status"].join(" ");
+    let status = "node list";
     let original = brokers.replicas("orders");
 
     brokers.expect("node maintenance start 9 --yes", 1);
     brokers.expect(&start, 4);
     brokers.succeed(&format!("{start} --dry-run"));
     assert_eq!(
-        brokers.data(&status)["nodes"][2]["maintenance_ms"],
+        brokers.data(status)["nodes"][2]["maintenance_ms"],
         json!(null)
     );
 
@@ -257,7 +258,7 @@ fn maintain_node_3(brokers: &mut Brokers) {
     brokers.expect(&format!("{stop} --within 0s"), NO);
     brokers.cluster.node_mut(3).start().unwrap();
     brokers.await_that("node 3 to be in sync", || {
-        brokers.data(&status)["nodes"][2]["out_of_sync"] == 0
+        brokers.data("partition list --only under-replicated")["partitions"] == json!([])
     });
     brokers.succeed("leaders balance --yes");
     assert!(!brokers.leaders("orders").contains(&3));
@@ -293,7 +294,7 @@ impl Brokers {
     fn start(mut cluster: Cluster, dir: TestDir) -> Brokers {
         cluster.start().unwrap();
         let brokers = Brokers { cluster, dir };
-        brokers.succeed("health --wait=90s --expect-nodes 3");
+        brokers.succeed("wait healthy --within 90s --expect-nodes 3");
         brokers
     }
 

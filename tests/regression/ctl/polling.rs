@@ -77,7 +77,7 @@ fn the_kafka_port_tells_of_a_dead_node_with_few_requests() {
     events.args(["-b", &three.cluster.bootstrap(), "--admin", "none"]);
     events.args([
         "events",
-        "--kind",
+        "--only",
         "NODE_UNREACHABLE",
         "-n",
         "1",

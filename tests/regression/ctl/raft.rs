@@ -32,19 +32,11 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
     let mut events = stream_events(&three.admin(2));
     for group in ["meta", "orders/0"] {
         let before = group_of(&three, group);
-        let planned = three.data(&[
-            "raft",
-            "step-down",
-            "--group",
-            group,
-            "--dry-run",
-            "-o",
-            "json",
-        ]);
+        let planned = three.data(&["raft", "step-down", group, "--dry-run", "-o", "json"]);
         assert!(planned["changes"].to_string().contains(group), "{planned}");
         assert_eq!(group_of(&three, group)["term"], before["term"]);
 
-        let moved = three.data(&["raft", "step-down", "--group", group, "--yes", "-o", "json"]);
+        let moved = three.data(&["raft", "step-down", group, "--yes", "-o", "json"]);
         println!("{group}: {} ms", moved["took_ms"]);
         assert_eq!(moved["from"], before["leader"], "{moved}");
         assert_ne!(moved["to"], before["leader"], "{moved}");
@@ -72,10 +64,7 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
         );
 
         for queried in ALL {
-            let views = three.run_on(
-                &[queried],
-                &["raft", "status", "--group", group, "-o", "json"],
-            );
+            let views = three.run_on(&[queried], &["raft", "status", group, "-o", "json"]);
             let views = views.data()["groups"][0]["views"].clone();
             let mut views = views.as_array().expect("views").iter();
             let own = views.find(|view| view["node_id"] == queried);
@@ -97,7 +86,14 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
         .expect("another node");
     let named = other.to_string();
     let moved = three.data(&[
-        "raft", "transfer", "--group", "orders/0", "--to", &named, "-y", "-o", "json",
+        "raft",
+        "step-down",
+        "orders/0",
+        "--to-node",
+        &named,
+        "-y",
+        "-o",
+        "json",
     ]);
     assert_eq!(moved["to"], json!(other), "{moved}");
 
@@ -108,7 +104,7 @@ fn leaders_step_down_and_every_node_reports_the_new_leader() {
         .kill()
         .unwrap();
 
-    let line = ["raft", "history", "--group", "orders/0", "-o", "json"];
+    let line = ["raft", "history", "orders/0", "-o", "json"];
     let history = three.run_on(&[*other], &line).data();
     let changes = history["changes"].as_array().expect("changes");
     let taken = changes
@@ -126,7 +122,13 @@ fn invalid_transfers_are_rejected_with_a_reason() {
     let leader = group["leader"].as_u64().expect("a leader");
     let transfer = |three: &Three, to: &str, more: &[&str]| {
         let line = [
-            "raft", "transfer", "--group", "orders/0", "--to", to, "-o", "json",
+            "raft",
+            "step-down",
+            "orders/0",
+            "--to-node",
+            to,
+            "-o",
+            "json",
         ];
         three.run(&[&line, more].concat())
     };
@@ -152,15 +154,7 @@ fn invalid_transfers_are_rejected_with_a_reason() {
 
     let unconfirmed = transfer(&three, &other.to_string(), &[]);
     assert_eq!(unconfirmed.code, 4, "{unconfirmed:?}");
-    let missing = three.run(&[
-        "raft",
-        "step-down",
-        "--group",
-        "orders/7",
-        "-y",
-        "-o",
-        "json",
-    ]);
+    let missing = three.run(&["raft", "step-down", "orders/7", "-y", "-o", "json"]);
     assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
 
     three
@@ -189,11 +183,7 @@ fn a_transfer_to_a_lagging_replica_is_rejected() {
     let three = Three::of(cluster.expect("three nodes"), dir);
     three.create_topic("orders");
 
-    let transfer_to = |node| {
-        three.run(&[
-            "raft", "transfer", "--group", "orders/0", "--to", node, "-y",
-        ])
-    };
+    let transfer_to = |node| three.run(&["raft", "step-down", "orders/0", "--to-node", node, "-y"]);
     let led = transfer_to("1");
     assert!(
         led.code == 0 || led.stderr.contains("ALREADY_LEADER"),
@@ -233,9 +223,7 @@ fn a_dead_node_is_reported_and_stays_listed() {
     .unwrap();
 
     // Give the node a leadership to lose; a transfer to the current leader is rejected.
-    let line = [
-        "raft", "transfer", "--group", "orders/0", "--to", "2", "--yes",
-    ];
+    let line = ["raft", "step-down", "orders/0", "--to-node", "2", "--yes"];
     let moved = three.run(&line);
     assert!(
         moved.code == 0 || moved.stderr.contains("ALREADY_LEADER"),
@@ -298,7 +286,7 @@ fn a_dead_node_is_reported_and_stays_listed() {
         "{led:?}"
     );
 
-    let history = three.data(&["raft", "history", "--count", "1000", "-o", "json"]);
+    let history = three.data(&["raft", "history", "--limit", "1000", "-o", "json"]);
     let is_caused_by_it =
         |change: &Value| change["cause"] == "suspected" && change["cause_node"] == 2;
     let changes = history["changes"].as_array().expect("changes").clone();
@@ -306,10 +294,11 @@ fn a_dead_node_is_reported_and_stays_listed() {
 
     three.cluster.node_mut(2).start().unwrap();
     let waited = three.run(&[
-        "health",
+        "wait",
+        "healthy",
         "--ignore",
         "disk_full",
-        "--wait=100s",
+        "--within=100s",
         "--expect-nodes",
         "3",
         "-o",
@@ -353,15 +342,7 @@ fn no_command_hangs_while_two_of_three_nodes_are_unreachable() {
     assert_eq!(row(&status.json(), 2)["reachable"], false);
     assert_eq!(three.run_on(&ALL, &["health"]).code, 10);
 
-    let step_down = [
-        "raft",
-        "step-down",
-        "--group",
-        "orders/0",
-        "-y",
-        "-o",
-        "json",
-    ];
+    let step_down = ["raft", "step-down", "orders/0", "-y", "-o", "json"];
     let rejected = three.run_on(&ALL, &step_down);
     assert_eq!(rejected.error_code(), (3, "NO_LEADER".to_owned()));
 
@@ -379,10 +360,11 @@ fn no_command_hangs_while_two_of_three_nodes_are_unreachable() {
     three.cluster.node(2).resume().unwrap();
     three.cluster.node_mut(1).start().unwrap();
     let waited = three.run(&[
-        "health",
+        "wait",
+        "healthy",
         "--ignore",
         "disk_full",
-        "--wait=100s",
+        "--within=100s",
         "-o",
         "json",
     ]);
@@ -417,7 +399,7 @@ fn an_unreachable_cluster_exits_with_3() {
 
 fn group_of(three: &Three, name: &str) -> Value {
     wait::until("a leader", CHANGE_BOUND, || {
-        let status = three.data(&["raft", "status", "--group", name, "-o", "json"]);
+        let status = three.data(&["raft", "status", name, "-o", "json"]);
         let group = status["groups"][0].clone();
         (!group["leader"].is_null()).then_some(group)
     })
@@ -474,21 +456,13 @@ fn leaders_of(three: &Three, topic: &str) -> BTreeMap<u64, usize> {
 
 /// Whether `orders/0` has a leader again. Meanwhile every command gets a response, which includes the dead node.
 fn has_leader_without(three: &Three, dead: u64) -> bool {
-    let step_down = [
-        "raft",
-        "step-down",
-        "--group",
-        "orders/0",
-        "--dry-run",
-        "-o",
-        "json",
-    ];
+    let step_down = ["raft", "step-down", "orders/0", "--dry-run", "-o", "json"];
     let rejected = three.run(&step_down);
     assert!([0, 3, 11, 12].contains(&rejected.code), "{rejected:?}");
 
     let topic = three.run(&["topic", "describe", "orders"]);
     let status = three.run(&["status", "-o", "json"]);
-    let groups = three.run(&["raft", "status", "--group", "orders/0", "-o", "json"]);
+    let groups = three.run(&["raft", "status", "orders/0", "-o", "json"]);
     for ended in [&rejected, &topic, &status, &groups] {
         assert!(ended.took < COMMAND_TIMEOUT, "{ended:?}");
     }

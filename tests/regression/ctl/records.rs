@@ -215,11 +215,11 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
 
     let longer = plan("retention.ms=30d");
     assert!(longer.stdout.ends_with("7d -> 30d\n"), "{longer:?}");
-    let lag = three.data(&["group", "lag", "-o", "json"]);
-    assert_eq!(lag["groups"][0]["group"], "billing", "{lag}");
+    for name in ["billing", "bill*"] {
+        let one = three.data(&["group", "list", name, "-o", "json"]);
+        assert_eq!(one["groups"][0]["lag"], 2, "{one}");
+    }
 
-    let one = three.data(&["group", "lag", "billing", "-o", "json"]);
-    assert_eq!(one["groups"], lag["groups"]);
     let group = three.data(&["group", "describe", "billing", "-o", "json"]);
     assert_eq!(
         (&group["total_lag"], &group["partitions"][0]["committed"]),
@@ -289,7 +289,7 @@ fn partitions_are_reassigned_and_preferred_leaders_elected() {
         "partition",
         "reassign",
         "orders/0",
-        "--to",
+        "--to-node",
         "8,9",
         "-y",
         "-o",
@@ -301,7 +301,7 @@ fn partitions_are_reassigned_and_preferred_leaders_elected() {
         "partition",
         "reassign",
         "orders/0",
-        "--to",
+        "--to-node",
         &to,
         "--within",
         "100s",
@@ -318,7 +318,7 @@ fn partitions_are_reassigned_and_preferred_leaders_elected() {
         .await_preferred_leaders(&ALL, "orders")
         .unwrap();
 
-    let displaced = ["raft", "transfer", "--group", "orders/0", "--to"];
+    let displaced = ["raft", "step-down", "orders/0", "--to-node"];
     let back = nodes[0].to_string();
     let ended = three.run(&[&displaced[..], &[&back, "--yes"]].concat());
     assert_eq!(ended.code, 0, "{ended:?}");
@@ -334,7 +334,7 @@ fn a_bundle_contains_the_allowlist_and_reports_missing_files() {
     let mut three = Three::with_topic("orders");
     let file = three.dir.path().join("bundle.tar.gz");
     let to = file.display().to_string();
-    let whole = three.data(&["bundle", "create", "--to", &to, "-o", "json"]);
+    let whole = three.data(&["bundle", "create", "--save", &to, "-o", "json"]);
     assert!(
         whole["files"]
             .as_array()
@@ -351,7 +351,7 @@ fn a_bundle_contains_the_allowlist_and_reports_missing_files() {
     }
 
     three.cluster.node_mut(3).kill().unwrap();
-    let partial = three.run(&["bundle", "create", "--to", &to, "-o", "json"]);
+    let partial = three.run(&["bundle", "create", "--save", &to, "-o", "json"]);
     assert_eq!(partial.code, 1, "{partial:?}");
     let files = partial.json()["data"]["files"].clone();
     let of_three = |file: &&Value| file["name"].as_str().unwrap().starts_with("node-3/");
@@ -416,8 +416,8 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
     assert!(done(&["topic", "describe", "orders"]).contains("retention.ms=16m40s"));
 
     done(&["partition", "list"]);
-    done(&["partition", "reassignments"]);
-    done(&["leaders", "show"]);
+    done(&["partition", "list", "--only", "reassigning"]);
+    done(&["partition", "list", "--only", "not-preferred"]);
     done(&["leaders", "balance", "--yes"]);
     done(&["topic", "delete", "orders", "--checks=warn", "--yes"]);
     assert_eq!(ctl(&["raft", "status"]).code, 2);

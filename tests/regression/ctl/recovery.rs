@@ -459,7 +459,7 @@ fn await_recoveries(three: &Three, id: usize, expected: u64) {
 }
 
 fn await_healthy(three: &Three) {
-    let health = three.run(&["health", "--wait=100s"]);
+    let health = three.run(&["wait", "healthy", "--within=100s"]);
     assert_eq!(health.code, 0, "{health:?}");
 }
 

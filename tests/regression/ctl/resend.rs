@@ -119,8 +119,8 @@ fn a_resend_that_stops_halfway_says_how_to_continue() {
     use_node(&home, &node);
     home.succeed("topic create dead -p 2 -r 1 --yes");
     home.succeed("topic create latest -p 1 -r 1 --config cleanup.policy=compact --yes");
-    home.succeed("produce dead -p 0 -k key --file input");
-    home.succeed("produce dead -p 1 --file input");
+    home.succeed("produce dead --partition 0 -k key --file input");
+    home.succeed("produce dead --partition 1 --file input");
 
     let resend = "consume dead --resend-to latest --yes";
     home.fail(
@@ -183,7 +183,7 @@ fn a_resend_stops_if_either_topic_is_recreated() {
         let (mut cluster, resent) = disturb_resend(&home, 1, |_| {
             home.succeed(&format!("topic delete {topic} --checks warn --yes"));
             home.succeed(&format!("topic create {topic} -p 2 -r 1 --yes"));
-            home.succeed(&format!("produce {topic} -p 1 --file input"));
+            home.succeed(&format!("produce {topic} --partition 1 --file input"));
         });
         assert!(
             resent["error"].to_string().contains("has been recreated"),
@@ -212,8 +212,8 @@ fn disturb_resend(
     });
     home.succeed("topic create dead -p 2 -r 1 --yes");
     home.succeed("topic create orders -p 1 -r 1 --yes");
-    home.succeed("produce dead -p 0 --file input");
-    home.succeed("produce dead -p 1 --file input");
+    home.succeed("produce dead --partition 0 --file input");
+    home.succeed("produce dead --partition 1 --file input");
 
     let mut resend = home.command("consume dead --resend-to orders --yes -o json");
     let mut child = resend

@@ -13,16 +13,14 @@ use crate::support::{bench, counter};
 fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_refused() {
     let mut three = Three::start();
     let restart = ["cluster", "rolling-restart", "-o", "json", "--exec"];
-    let metadata_leader =
-        || three.data(&["cluster", "status", "-o", "json"])["metadata_leader"].take();
+    let metadata_leader = || three.data(&["status", "-o", "json"])["metadata_leader"].take();
     // By id alone, node 1 would be first.
     let planned = wait::until("a plan while node 1 leads", CHANGE_BOUND, || {
         three.run(&[
             "raft",
-            "transfer",
-            "--group",
+            "step-down",
             "meta",
-            "--to",
+            "--to-node",
             "1",
             "--settle=0ms",
             "--yes",
@@ -194,7 +192,7 @@ fn a_canary_that_misses_its_goal_stops_the_rolling_restart() {
 }
 
 fn count_in_maintenance(three: &Three) -> usize {
-    let status = three.data(&["node", "maintenance", "status", "-o", "json"]);
+    let status = three.data(&["node", "list", "-o", "json"]);
     let nodes = status["nodes"].as_array().unwrap().iter();
     nodes
         .filter(|node| !node["maintenance_ms"].is_null())

@@ -82,9 +82,9 @@ fn check_json_lines(shell: &Shell<'_>) {
     );
 
     // Only the record that is produced now is younger than a day.
-    let recent = "echo now | ctl produce copy -p 1 >&2; ctl consume copy --from 1d";
+    let recent = "echo now | ctl produce copy --partition 1 >&2; ctl consume copy --from 1d";
     assert_eq!(shell.succeed(recent), "now\n");
-    let bounded = r"ctl consume copy -p 1 --from 1 --until @3000 --format '%o\n'";
+    let bounded = r"ctl consume copy --partition 1 --from 1 --until @3000 --format '%o\n'";
     assert_eq!(shell.succeed(bounded), "1\n");
 }
 
@@ -121,7 +121,11 @@ fn check_refusals(shell: &Shell<'_>) {
         ("echo x | ctl produce ordres", 1, "did you mean orders?"),
         ("ctl topic describe ordres", 1, "unknown topic"),
         ("ctl consume keyed --key z", 10, "no match in 9 records"),
-        ("ctl consume orders -p 1 --from 16", 2, "past the end"),
+        (
+            "ctl consume orders --partition 1 --from 16",
+            2,
+            "past the end",
+        ),
         (
             "echo x | $CTL -c guarded produce events",
             4,
@@ -142,7 +146,7 @@ fn check_refusals(shell: &Shell<'_>) {
 fn check_group(shell: &Shell<'_>) {
     let produce = |round: &str| {
         shell.succeed(&format!(
-            "for p in 0 1; do echo {round}-$p | ctl produce events -p $p; done"
+            "for p in 0 1; do echo {round}-$p | ctl produce events --partition $p; done"
         ))
     };
     produce("first");

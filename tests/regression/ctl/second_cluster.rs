@@ -114,7 +114,7 @@ fn two_clusters_are_unhealthy_while_one_of_them_dials_the_other() {
     assert_eq!(later["history_id"], status["history_id"]);
 
     four.cluster.node_mut(4).kill().unwrap();
-    let health = four.run(&["health", "--wait=60s"]);
+    let health = four.run(&["wait", "healthy", "--within=60s"]);
     assert_eq!(health.code, 0, "{health:?}");
     assert_continues(&four, TOPIC, 0, &held);
 }

@@ -109,9 +109,7 @@ fn nodes_and_clusters_are_restored_from_snapshots() {
     let groups: Vec<&Value> = made.iter().map(|(_, file)| &file["groups"]).collect();
     // The metadata group, the topic, and eight partitions of offsets.
     assert_eq!(groups, [10, 10, 10]);
-    let of_group = three.snapshots(&[
-        "raft", "snapshot", "--group", "orders/0", "--node", "3", "-y",
-    ]);
+    let of_group = three.snapshots(&["raft", "snapshot", "orders/0", "--node", "3", "-y"]);
     assert_eq!(of_group[0].1["group"], "orders/0");
     let listed = three.snapshots(&["snapshot", "list"]);
     assert_eq!(listed.len(), 4);
@@ -135,13 +133,13 @@ fn nodes_and_clusters_are_restored_from_snapshots() {
         (&json!(true), &made[1].1["sha256"])
     );
     let copy = three.dir.path().join("copy.snap").display().to_string();
-    let copied = three.data(&["snapshot", "download", name, "--to", &copy, "-o", "json"]);
+    let copied = three.data(&["snapshot", "download", name, "--save", &copy, "-o", "json"]);
     assert_eq!(copied["sha256"], made[1].1["sha256"]);
     assert_eq!(three.run(&["snapshot", "verify", &copy]).code, 0);
     let (node, id) = name.split_once('/').unwrap();
     let by_http = format!("/v1/snapshots/download?node_id={node}&snapshot_id={id}");
     assert_eq!(three.download(1, &by_http), fs::read(&copy).unwrap());
-    let again = three.run(&["snapshot", "download", name, "--to", &copy, "-o", "json"]);
+    let again = three.run(&["snapshot", "download", name, "--save", &copy, "-o", "json"]);
     assert_eq!(again.error_code(), (1, "ALREADY_EXISTS".to_owned()));
 
     let (third, _) = &made[2];
@@ -208,9 +206,7 @@ fn restore_wiped_node(three: &mut Three, copy: &str) {
     assert_eq!(three.incarnation_of(2), incarnation + 1);
 
     // Make it the leader, so that reads return its data.
-    let transfer = [
-        "raft", "transfer", "--group", "orders/0", "--to", "2", "--yes",
-    ];
+    let transfer = ["raft", "step-down", "orders/0", "--to-node", "2", "--yes"];
     let led_by_it = || {
         let moved = three.run(&transfer);
         // It may already be the leader, as it is one of the preferred leaders.

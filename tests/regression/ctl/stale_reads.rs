@@ -1,4 +1,4 @@
-//! `chronikctl consume --from-node N --stale` reads what one replica knows to be committed, with or without a quorum.
+//! `chronikctl consume --node N --stale` reads what one replica knows to be committed, with or without a quorum.
 
 use std::time::Duration;
 
@@ -23,10 +23,7 @@ fn the_last_replica_serves_its_committed_records_and_no_others() {
     for refused in [&["-f"][..], &["--group", "billing"]] {
         assert_eq!(read_stale(&three, 1, refused).code, 2);
     }
-    assert_eq!(
-        three.run(&["consume", "orders", "--from-node", "1"]).code,
-        2
-    );
+    assert_eq!(three.run(&["consume", "orders", "--node", "1"]).code, 2);
     let absent = read_stale(&three, 9, &[]);
     assert!(
         absent.stderr.contains("node 9 has no replica"),
@@ -84,7 +81,7 @@ fn read_stale(three: &Three, node: usize, flags: &[&str]) -> Ended {
     let line = [
         "consume",
         "orders",
-        "--from-node",
+        "--node",
         &node,
         "--stale",
         "--timeout",

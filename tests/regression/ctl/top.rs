@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::{ALL, RUN_BOUND, Three};
 use crate::support::ctl::{run_ctl, run_json};
+use crate::support::home::Home;
 use crate::support::partitions::try_produce;
 use crate::support::wire::Wire;
 use crate::support::{Broker, drive, test_dir, tolerant_options};
@@ -77,7 +78,7 @@ fn the_noisiest_client_is_found_through_any_node_and_throttled() {
     // One request overdraws this quota by minutes.
     run_ctl(
         node,
-        &split("quota set --client-id=noisy --producer-byte-rate 1KiB/s --yes"),
+        &split("quota set --client-id=noisy producer_byte_rate=1KiB/s --yes"),
     );
     try_produce(&mut noisy, "orders", 0, &record.repeat(50));
     let throttled = await_first(asked, "top --sort throttled", "throttled_share", || ());
@@ -100,6 +101,43 @@ fn the_noisiest_client_is_found_through_any_node_and_throttled() {
         },
     )
     .unwrap();
+}
+
+/// Every record is written before the topics are listed, so a sample of the present would find them all idle.
+#[test]
+fn a_topic_whose_burst_has_ended_is_still_the_busiest() {
+    let broker = Broker::start_with(&[]);
+    let home = Home::new();
+    home.succeed(&format!("context add test -b {}", broker.bootstrap()));
+    home.succeed("topic create audit shop.idle shop.views -p 2 -r 1 --yes");
+    for (topic, records) in [("audit", 3_600), ("shop.views", 10_800)] {
+        fs::write(home.path("input"), "record\n".repeat(records)).unwrap();
+        home.succeed(&format!("produce {topic} --file input"));
+    }
+
+    for source in ["", " --admin none"] {
+        let list = |arguments: &str, field: &str| -> Value {
+            let listed = home.data(&format!("topic list {arguments}{source}"));
+            let topics = listed["topics"].as_array().unwrap();
+            topics.iter().map(|topic| topic[field].clone()).collect()
+        };
+        for order in ["rate", "in"] {
+            assert_eq!(
+                list(&format!("--sort {order}"), "name"),
+                json!(["shop.views", "audit", "shop.idle"])
+            );
+        }
+        assert_eq!(
+            list("shop.* --since 1h", "records_in_per_second"),
+            json!([0, 3])
+        );
+        assert_eq!(list("--sort rate -n 1", "name"), json!(["shop.views"]));
+        assert_eq!(
+            list("--sample 10ms", "records_in_per_second"),
+            json!([0, 0, 0])
+        );
+    }
+    broker.finish();
 }
 
 #[test]

@@ -296,13 +296,7 @@ fn start_with_observers(remote: usize) -> (Three, Link) {
 }
 
 fn set(zones: &Three, arguments: &[&str]) {
-    let changed = zones.run(
-        &[
-            &["config", "set", "--yes", "--checks", "warn"][..],
-            arguments,
-        ]
-        .concat(),
-    );
+    let changed = zones.run(&[&["config", "set", "--yes"][..], arguments].concat());
     assert_eq!(changed.code, 0, "{changed:?}");
 }
 

@@ -293,6 +293,6 @@ fn consume(bootstrap: &str) -> Vec<i64> {
 }
 
 fn await_healthy(node: &Node, dir: &TestDir) {
-    let health = chronikctl(node, dir, &["health", "--wait=1m"]);
+    let health = chronikctl(node, dir, &["wait", "healthy", "--within=1m"]);
     assert_eq!(health.code, 0, "{health:?}");
 }

@@ -132,7 +132,7 @@ def check_grafana(service):
 
 def check_chronikctl(where, chronikctl):
     topic = f"chronikctl-{where}"
-    chronikctl("health", "--wait=2m")
+    chronikctl("wait", "healthy", "--within=2m")
     chronikctl("topic", "create", topic, "--yes")
     chronikctl("produce", topic, input="hello\n")
     check("hello" in chronikctl("consume", topic), f"chronikctl ({where}) did not read its record")
@@ -183,7 +183,7 @@ def check_project(project, programs):
     check_chronikctl("host", on_host)
     check_chronikctl("run", in_container)
     # The only command that needs every node's advertised admin address.
-    in_container("bundle", "create", "--to", "/tmp/bundle.tar.gz")
+    in_container("bundle", "create", "--save", "/tmp/bundle.tar.gz")
     check_chronikctl("exec", lambda *words, input="": nodes[-1].exec("chronikctl", *words, input=input))
     step(f"{project}: chronikctl works from the host, from its own container and from a node's")
 

@@ -80,7 +80,7 @@ class Operator:
 
     def wait_healthy(self):
         self.wait_budget(1)
-        self.run("chronikctl -c staging health --wait=5m")
+        self.run("chronikctl -c staging wait healthy --within 5m")
 
     def start_run(self, scenario):
         command = ["chronik-chaos", "run", scenario, "--target=staging.toml", "--yes", f"--out={scenario.stem}"]

@@ -81,7 +81,7 @@ fn a_secured_local_cluster_works_refuses_bad_credentials_and_leaks_no_password()
     check_prompt(home, &security, admin);
     check_refusals(home, admin, cluster["bootstrap"].as_str().unwrap());
 
-    home.succeed("bundle create --to bundle.tar.gz");
+    home.succeed("bundle create --save bundle.tar.gz");
     let mut tar = Command::new("tar");
     assert!(
         tar.args(["-xzf", "bundle.tar.gz"])
@@ -376,7 +376,7 @@ fn a_secured_local_cluster_runs_the_demo_restarts_grows_and_is_reset() {
     assert_eq!(restart.code, 0, "{restart:?}");
     home.succeed("cluster down");
     assert!(home.data("cluster up")["security"].is_object());
-    home.succeed("health --wait=1m");
+    home.succeed("wait healthy --within 1m");
 
     home.succeed(&format!(
         "cert create-node 4 --hosts 127.0.0.1 --certs-dir {CERTS} --ca-key {CERTS}/ca.key"
@@ -395,7 +395,7 @@ fn a_secured_local_cluster_runs_the_demo_restarts_grows_and_is_reset() {
         .with("kafka.protocol", "sasl_ssl")
         .launch(chronik_local::Listeners::free().unwrap());
     let fourth = fourth.unwrap().spawn().unwrap();
-    home.succeed("health --wait=1m --expect-nodes 4");
+    home.succeed("wait healthy --within 1m --expect-nodes 4");
     drop(fourth);
 
     home.succeed("cluster reset --yes");

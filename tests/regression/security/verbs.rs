@@ -157,20 +157,24 @@ fn check_acls(home: &Home) {
     assert_eq!(count("--allow alice --topic orders --match"), 5);
 
     // The suggested command runs as printed.
-    let denied = home.finish(&mut home.command("can-i describe cluster --as alice"));
+    let denied = home.finish(&mut home.command("can-i describe cluster --principal alice"));
     let (_, grant) = denied.stdout.trim_end().split_once("chronikctl ").unwrap();
     home.succeed(&format!("{grant} --yes"));
-    home.succeed("can-i describe cluster --as alice");
+    home.succeed("can-i describe cluster --principal alice");
 
     home.succeed("acl create --deny alice --operation write --topic * --yes");
     home.fail(&produce, 1, "authorization failed");
     home.succeed("security mode audit --yes");
     home.fail(
-        "can-i write topic:orders --as alice",
+        "can-i write topic:orders --principal alice",
         10,
         "deny User:alice write on topic *",
     );
-    home.fail("can-i write topic:orders --as alice", 10, "mode is audit");
+    home.fail(
+        "can-i write topic:orders --principal alice",
+        10,
+        "mode is audit",
+    );
     home.succeed(&produce);
     home.succeed("security mode enforce --yes");
     assert!(
@@ -187,13 +191,13 @@ fn check_acls(home: &Home) {
 }
 
 fn check_quotas(home: &Home) {
-    home.succeed("quota set --user alice --default-client-id --producer-byte-rate 1MiB/s --yes");
+    home.succeed("quota set --user alice --default client-id producer_byte_rate=1MiB/s --yes");
     let quotas = home.data("quota list --user alice");
     assert_eq!(
         quotas["quotas"][0]["values"],
         json!({ "producer_byte_rate": 1_048_576.0 })
     );
-    home.succeed("quota delete --user alice --default-client-id --yes");
+    home.succeed("quota delete --user alice --default client-id --yes");
     assert_eq!(home.data("quota list")["quotas"], json!([]));
 }
 

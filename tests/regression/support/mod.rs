@@ -390,14 +390,28 @@ pub(crate) fn go(folder: &str) -> Command {
 
 /// A script of `clients/node`, beside the pinned packages.
 pub(crate) fn node(script: &str) -> Command {
-    let dir = build("node", &["package.json", "copy.mjs", "secured.mjs"], || {
-        let mut npm = toolchain("npm", "nodejs");
-        npm.args(["install", "--no-audit", "--no-fund", "--ignore-scripts"]);
-        npm
-    });
+    let dir = build(
+        "node",
+        &["package.json", "copy.mjs", "secured.mjs"],
+        npm_install,
+    );
     let mut command = toolchain("node", "nodejs");
     command.arg(dir.join(script));
     command
+}
+
+/// The blob service of Azurite, Microsoft's emulator of Azure Storage.
+pub(crate) fn azurite() -> Command {
+    let dir = build("azurite", &["package.json"], npm_install);
+    let mut command = toolchain("node", "nodejs");
+    command.arg(dir.join("node_modules/azurite/dist/src/blob/main.js"));
+    command
+}
+
+fn npm_install() -> Command {
+    let mut npm = toolchain("npm", "nodejs");
+    npm.args(["install", "--no-audit", "--no-fund", "--ignore-scripts"]);
+    npm
 }
 
 pub(crate) fn clients_dir() -> PathBuf {

@@ -77,15 +77,7 @@ pub(crate) fn recover_in(three: &Three, data_dir: &Path, arguments: &[&str]) -> 
 pub(crate) fn create(three: &Three, topic: &str, partitions: usize, replicas: usize) {
     let partitions = partitions.to_string();
     let replicas = replicas.to_string();
-    let sizes = [
-        "-p",
-        &partitions,
-        "-r",
-        &replicas,
-        "--yes",
-        "--checks",
-        "warn",
-    ];
+    let sizes = ["-p", &partitions, "-r", &replicas, "--yes"];
     let created = three.run(&[&["topic", "create", topic][..], &sizes].concat());
     assert_eq!(created.code, 0, "{created:?}");
 }

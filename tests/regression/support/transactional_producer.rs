@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chronik_client::{Connection, text, topic_name};
+use chronik_client::{Connection, requests, text, topic_name};
 use chronik_local::{Node, wait};
 use chronik_records::BatchBuilder;
 use kafka_protocol::messages::*;
@@ -64,6 +64,29 @@ impl Producer {
 
     pub(crate) fn abort(&mut self) {
         (self.pair, self.sequence) = (self.end(self.pair, false, 5).unwrap(), 0);
+    }
+
+    /// Waits until all markers of the last transaction are committed. The coordinator aborts an empty one only then.
+    pub(crate) fn await_markers(&mut self) {
+        self.abort();
+    }
+
+    /// Writes the only batch of this transaction in any partition, in the dialect of KIP-890.
+    pub(crate) fn send_batch(&self, topic: &str, partition: i32, records: &[(String, String)]) {
+        let mut batch = BatchBuilder::transactional(self.pair.0, self.pair.1, 0);
+        for (key, value) in records {
+            batch.push(
+                now_ms() as i64,
+                Some(key.as_bytes()),
+                Some(value.as_bytes()),
+                &[],
+            );
+        }
+
+        let request = requests::produce(topic, [(partition, batch.build().into())], BOUND / 2)
+            .with_transactional_id(Some(self.name.clone()));
+        let error = |it: &ProduceResponse| it.responses[0].partition_responses[0].error_code;
+        self.call(12, &request, error).unwrap();
     }
 
     /// Returns the node id. The first call creates the coordinator's topic.
@@ -157,7 +180,7 @@ impl Producer {
             .with_producer_id(ProducerId(self.pair.0))
             .with_producer_epoch(self.pair.1)
             .with_group_id(GroupId(text(group)))
-            .with_generation_id(generation)
+            .with_generation_id_or_member_epoch(generation)
             .with_topics(vec![topic]);
 
         let response = self.call(version, &request, |it| {
@@ -190,6 +213,23 @@ impl Producer {
     ) -> Result<R::Response, i16> {
         call_any(&self.nodes, version, request, error_of)
     }
+}
+
+/// Waits until no transaction is open in a partition, and returns its end. A restore leaves some to be aborted.
+pub(crate) fn await_stable_end(node: &Node, topic: &str, partition: i32) -> i64 {
+    let list_end = |isolation_level: i8| {
+        let request = requests::list_offsets(topic, [partition], chronik_client::LATEST)
+            .with_isolation_level(isolation_level);
+        let error = |it: &ListOffsetsResponse| it.topics[0].partitions[0].error_code;
+        let response = call_any(&[node.kafka_address()], 9, &request, error).unwrap();
+        response.topics[0].partitions[0].offset
+    };
+
+    let stable = wait::until("all transactions to end", BOUND, || {
+        let stable_offset = list_end(1);
+        (stable_offset == list_end(0)).then_some(stable_offset)
+    });
+    stable.unwrap()
 }
 
 /// Sends a request to the nodes in turn until one is responsible for it.

@@ -32,7 +32,7 @@ const PROXY_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 fn a_producer_does_not_escape_its_quota_by_reconnecting() {
     let fixture = Fixture::start(|options| options);
     fixture.change("acl create --allow alice --producer --topic orders");
-    fixture.change("quota set --user alice --producer-byte-rate 1KiB/s");
+    fixture.change("quota set --user alice producer_byte_rate=1KiB/s");
 
     // This is the quota of a quarter of an hour.
     let records = batch(&vec![0; 900_000]);
@@ -50,7 +50,7 @@ fn a_producer_does_not_escape_its_quota_by_reconnecting() {
 fn a_new_producer_gets_its_turn_while_a_running_one_is_far_over_the_quota() {
     let fixture = Fixture::start(|options| options);
     fixture.change("acl create --allow alice --producer --topic orders");
-    fixture.change("quota set --user alice --producer-byte-rate 1KiB/s");
+    fixture.change("quota set --user alice producer_byte_rate=1KiB/s");
 
     let mut running = fixture.connect("alice", &[]);
     assert_eq!(try_produce(&mut running, TOPIC, 0, "first"), 0);
@@ -69,7 +69,7 @@ fn a_new_producer_gets_its_turn_while_a_running_one_is_far_over_the_quota() {
 fn a_request_without_acks_waits_for_its_turn_however_long_that_takes() {
     let fixture = Fixture::start(|options| options);
     fixture.change("acl create --allow alice --producer --topic orders");
-    fixture.change("quota set --user alice --producer-byte-rate 1KiB/s");
+    fixture.change("quota set --user alice producer_byte_rate=1KiB/s");
     let large = requests::produce(TOPIC, [(0, batch(&vec![0; 900_000]).into())], TIMEOUT);
     assert!(fixture.connect("alice", &[]).gets_response(9, &large));
 
@@ -81,7 +81,7 @@ fn a_request_without_acks_waits_for_its_turn_however_long_that_takes() {
     let mut reader = Wire::connect(&fixture.broker);
     assert_eq!(reader.fetch(12, &fetch_request(TOPIC)).high_watermark, 1);
 
-    fixture.change("quota set --user alice --producer-byte-rate 1MiB/s");
+    fixture.change("quota set --user alice producer_byte_rate=1MiB/s");
     wait::until("the record", TIMEOUT, || {
         (reader.fetch(12, &fetch_request(TOPIC)).high_watermark == 2).then_some(())
     })
@@ -180,7 +180,7 @@ fn the_acls_of_a_group_apply_while_the_token_names_it() {
     assert_eq!(own.data()["acl"]["principal"], "Group:shop");
     assert_eq!(
         fixture
-            .run_as_admin("can-i read topic:orders --as Group:shop")
+            .run_as_admin("can-i read topic:orders --principal Group:shop")
             .code,
         0
     );
@@ -195,7 +195,7 @@ fn a_user_gets_no_more_connections_than_its_limit() {
     let fixture = Fixture::start(|options| options);
     let mut first = fixture.connect("alice", &[]);
     assert!(is_served(&mut first));
-    fixture.change("quota set --default-user --max-connections 2");
+    fixture.change("quota set --default user max_connections=2");
 
     let mut second = fixture.connect("alice", &[]);
     assert!(is_served(&mut second));

@@ -126,7 +126,7 @@ impl ProcessTree {
                 format!("nsenter --target {pid} --net")
             };
             let script = format!(
-                r#"{enter} "$CTL" --admin "$ADDRESS" bundle create --to "$OUT/bundle-{pid}.tar.gz""#
+                r#"{enter} "$CTL" --admin "$ADDRESS" bundle create --save "$OUT/bundle-{pid}.tar.gz""#
             );
             let environment = [
                 ("CTL", chronikctl.as_path()),

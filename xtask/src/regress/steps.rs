@@ -134,6 +134,10 @@ pub(super) const STEPS: &[Step] = &[
         .in_tiers(&[Weekly]),
     Step::new("verify-kubelet-secure", 45, "cargo xtask verify kubelet --bin {bin} --dist {target}/packages -- --secure").needing(&["build", "dist"])
         .in_tiers(&[Weekly]),
+    Step::new("backup-azurite", 45, "cargo xtask test --strict object_stores::a_lost_cluster_is_restored_from_azurite").without_rerun()
+        .in_tiers(&[Weekly]),
+    Step::new("backup-seaweedfs", 45, "cargo xtask test --strict object_stores::a_lost_cluster_is_restored_from_seaweedfs").without_rerun()
+        .in_tiers(&[Weekly]),
     // In a build directory of its own: one package alone gets other features, and would replace the release binaries.
     Step::new("cargo-install", 150, "for name in chronik-server chronikctl chronik-bench chronik-chaos; do \
         cargo install --locked --force --path $name --root {target}/install --target-dir {target}/install \

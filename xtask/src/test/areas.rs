@@ -85,7 +85,8 @@ const AREAS: &[Area] = &[
     },
     Area {
         sources: &["chronikctl/src/commands/config", "chronikctl/src/commands/topic"],
-        tests: &["ctl::contract::", "ctl::records::", "ctl::operations::", "ctl::safeguards::", "ctl::files::"],
+        tests: &["ctl::contract::", "ctl::records::", "ctl::operations::", "ctl::safeguards::", "ctl::files::",
+            "ctl::data_loss::", "ctl::top::"],
     },
     Area {
         sources: &["chronikctl/src/commands/consume", "chronikctl/src/commands/produce"],
@@ -104,7 +105,7 @@ const AREAS: &[Area] = &[
     },
     Area {
         sources: &["chronikctl/src/commands/files", "chronikctl/src/commands/journal"],
-        tests: &["ctl::contract::", "ctl::files::"],
+        tests: &["ctl::contract::", "ctl::files::", "ctl::data_loss::"],
     },
     Area {
         sources: &["chronikctl/src/commands/group"],
@@ -146,7 +147,7 @@ const AREAS: &[Area] = &[
         sources: &["crates/chronik-wal", "chronik-server/src/storage", "chronik-server/src/repair",
             "crates/chronik-core/src/repair"],
         tests: &["restart::", "storage::", "cold_files::", "damaged_start::", "data_at_rest::", "data_dir_formats::",
-            "full_disk::", "scrub::", "wal_tools::", "shards::", "ctl::snapshots::", "chaos::"],
+            "erasure::", "full_disk::", "scrub::", "wal_tools::", "shards::", "ctl::snapshots::", "chaos::"],
     },
     Area {
         sources: &["crates/chronik-security", "chronik-server/src/auth", "chronik-server/src/audit",
@@ -155,9 +156,9 @@ const AREAS: &[Area] = &[
     },
     Area {
         sources: &["chronik-server/src/tier", "chronik-server/src/remote", "chronik-server/src/bucket",
-            "chronik-server/src/backup", "crates/chronik-core/src/tier"],
+            "chronik-server/src/backup", "crates/chronik-core/src/tier", "crates/chronik-core/src/repair/peer_copy"],
         tests: &["tiered_storage::", "backfill::", "full_disk::", "read_committed::", "ctl::backup::", "ctl::bucket",
-            "ctl::restore_points::"],
+            "ctl::restore_points::", "ctl::backup_cuts::", "object_stores::"],
     },
     Area {
         sources: &["chronik-server/src/kafka", "chronik-server/src/broker", "chronik-server/src/accept",
@@ -172,7 +173,7 @@ const AREAS: &[Area] = &[
             "crates/chronik-core/src/consumer_group", "crates/chronik-core/src/transaction"],
         tests: &["clients::", "consumer_", "transaction", "read_committed::", "recreated_topics::",
             "retriable_errors::", "tenants::groups::", "tenants::pools::", "ctl::group_lag::", "ctl::transactions::",
-            "read_rounds::"],
+            "read_rounds::", "ctl::backup_cuts::"],
     },
     Area {
         sources: &["chronik-server/src/cluster", "chronik-server/src/metadata", "chronik-server/src/peer",
@@ -189,7 +190,8 @@ const AREAS: &[Area] = &[
             "crates/chronik-core/src/partition", "crates/chronik-core/src/compaction",
             "crates/chronik-core/src/deletion"],
         tests: &["cluster::", "restart::", "shard", "compact", "cold_files::", "follower_fetch::", "produce_fetch::",
-            "read_committed::", "reassignment::", "stale_catalog::", "state_limits::", "tiered_storage::", "chaos::"],
+            "read_committed::", "reassignment::", "stale_catalog::", "state_limits::", "tiered_storage::", "chaos::",
+            "erasure::"],
     },
     Area {
         sources: &["chronik-server/src/telemetry", "chronik-server/src/traffic", "deploy/grafana", "deploy/prometheus"],

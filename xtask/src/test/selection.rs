@@ -10,8 +10,8 @@ use super::areas::{self, Affected};
 use super::build::{Kind, Test};
 
 const DEFAULT_TESTS_FILE: &str = "tests/regression/default-tests.txt";
-/// These tests are a step of their own in the nightly tier.
-const APPLICATIONS: &str = "applications::";
+/// These tests are steps of their own in the nightly and the weekly tier.
+const SEPARATE_STEPS: [&str; 2] = ["applications::", "object_stores::"];
 
 pub(super) enum Selection {
     /// The short unit tests, and the integration tests that are listed in [`DEFAULT_TESTS_FILE`].
@@ -95,7 +95,11 @@ impl Selection {
                 }
                 chosen.retain(|test| patterns.iter().any(|pattern| test.id().contains(pattern)));
             }
-            Self::Full => chosen.retain(|test| !test.name().starts_with(APPLICATIONS)),
+            Self::Full => chosen.retain(|test| {
+                !SEPARATE_STEPS
+                    .iter()
+                    .any(|prefix| test.name().starts_with(prefix))
+            }),
         }
         Ok(chosen)
     }

@@ -193,6 +193,7 @@ fn create_tests() -> Vec<Test> {
         Test::new(&integration, "ctl::raft::long", true),
         Test::new(&integration, "ctl::zones::short", false),
         Test::new(&integration, "applications::flink", true),
+        Test::new(&integration, "object_stores::azurite", true),
     ]
 }
 
@@ -204,7 +205,7 @@ fn choose(selection: &Selection) -> String {
 }
 
 #[test]
-fn the_full_run_leaves_out_only_the_applications() {
+fn the_full_run_leaves_out_only_the_tests_that_are_separate_steps() {
     assert_eq!(
         choose(&Selection::Full),
         "parses replays long tidy::rule restart::default ctl::raft::short ctl::raft::long ctl::zones::short"

@@ -4,7 +4,7 @@ pub(crate) mod kafka;
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::*;
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, CheckCode, Code};
 use chronik_context::Port;
 use chronik_security::credentials::Sasl;
 use serde::Serialize;
@@ -176,7 +176,7 @@ impl<'a> AccessChange<'a> {
         {
             let message =
                 format!("unless you are a super user, you may not be able to undo this: {write}");
-            self.plan.check("OWN_ACCESS", false, message);
+            self.plan.check(CheckCode::OwnAccess, false, message);
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl<'a> AccessChange<'a> {
             (true, "keeps")
         };
         self.plan.check(
-            "OWN_ACCESS",
+            CheckCode::OwnAccess,
             passed,
             format!(
                 "you are {}, which {outcome} its admin access",

@@ -7,7 +7,7 @@ mod steps;
 
 use std::collections::BTreeSet;
 
-use chronik_admin::Code;
+use chronik_admin::{CheckCode, Code};
 
 use self::present::Present;
 use self::steps::{Request, Step};
@@ -18,11 +18,10 @@ use super::items::{Item, items};
 use super::offsets::{self, Move};
 use super::topics::{self, KEYS_WILL_MOVE, NewTopic, PlannedTopics};
 use super::verify::{self, Rejections, VERIFY_TIMEOUT};
-use super::{Change, Plan, Target, Value, retention};
+use super::{Change, Plan, Target, Value};
 use crate::args::Consent;
 use crate::cluster::access;
 use crate::cluster::definitions::TopicDefinitions;
-use crate::cluster::groups::readers::Readers;
 use crate::cluster::groups::requests::find_and_describe;
 use crate::cluster::kafka::lookup::offset_bounds;
 use crate::exit::{Failure, Verdict};
@@ -37,8 +36,6 @@ pub(crate) struct Batch<'a> {
     kafka: Result<Kafka, Failure>,
     /// Opened for the first ACL or quota.
     access: Option<Box<AccessChange<'a>>>,
-    /// Loaded for the first lower retention.
-    readers: Option<Readers>,
     deletion: Deletion,
     steps: Vec<Step>,
     pub(crate) plan: Plan,
@@ -60,7 +57,6 @@ impl<'a> Batch<'a> {
             session,
             kafka,
             access: None,
-            readers: None,
             deletion: Deletion::default(),
             steps: Vec::new(),
             plan: Plan::new(session, &cluster_id, action),
@@ -138,20 +134,12 @@ impl<'a> Batch<'a> {
                 set,
                 reset,
             } => {
-                let kafka = connected(&mut self.kafka)?;
                 let changes = Changes {
                     resource: resource.clone(),
                     set,
                     reset,
                 };
-                configs::alter(kafka, &changes, true).await?;
-
-                let settings = resource.read(kafka).await?;
-                for line in
-                    retention::describe_loss(kafka, &settings, &changes, &mut self.readers).await?
-                {
-                    self.plan.change(format!("{resource}: {line}"));
-                }
+                configs::alter(self.kafka()?, &changes, true).await?;
             }
             Request::AddPartitions { topic, total } => {
                 topics::add_partitions(self.kafka()?, topic, *total, true).await?;
@@ -202,7 +190,7 @@ impl<'a> Batch<'a> {
     async fn plan_moves(&mut self, group: &str, moves: &[Move]) -> Result<(), Failure> {
         let kafka = connected(&mut self.kafka)?;
         let (_, described) = find_and_describe(kafka, group).await?;
-        offsets::check_no_members(&mut self.plan, &described);
+        offsets::check_not_consuming(&mut self.plan, kafka, &described, None).await;
 
         for of_topic in moves.chunk_by(|first, second| first.topic == second.topic) {
             let (starts, ends) = offset_bounds(kafka, &of_topic[0].topic).await;
@@ -215,7 +203,7 @@ impl<'a> Batch<'a> {
                         "offset {to} is outside the log of {}, so its consumer would fall back on auto.offset.reset",
                         step.name()
                     );
-                    self.plan.check("OFFSET_OUT_OF_RANGE", false, message);
+                    self.plan.check(CheckCode::OffsetOutOfRange, false, message);
                 }
             }
         }

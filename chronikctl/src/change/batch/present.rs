@@ -6,12 +6,12 @@ use chronik_admin::v1::{AclFilter, Quota, Setting};
 
 use super::connected;
 use crate::args;
-use crate::change::offsets::find_offset;
+use crate::change::offsets;
 use crate::change::{Change, Target, Value};
 use crate::cluster::access::{self, acl_fields};
 use crate::cluster::configs::Resource;
 use crate::cluster::definitions::{TopicDefinitions, read_topics};
-use crate::cluster::groups::requests::{TopicOffsets, committed, find_and_describe};
+use crate::cluster::groups::requests::{Commits, find_and_describe, read_commits};
 use crate::cluster::kafka::replication::require_current_metadata;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
@@ -24,7 +24,7 @@ pub(super) struct Present {
     /// Of nodes and of the cluster.
     settings: BTreeMap<Resource, Vec<Setting>>,
     /// By group.
-    offsets: BTreeMap<String, TopicOffsets>,
+    offsets: BTreeMap<String, Commits>,
     acls: Option<BTreeSet<[String; 7]>>,
     quotas: Option<Vec<Quota>>,
 }
@@ -52,8 +52,8 @@ impl Present {
                 }
                 Target::Offset { group, .. } if !present.offsets.contains_key(group) => {
                     let (coordinator, _) = find_and_describe(connected(kafka)?, group).await?;
-                    let offsets = committed(connected(kafka)?, coordinator, group).await?;
-                    present.offsets.insert(group.clone(), offsets);
+                    let commits = read_commits(connected(kafka)?, coordinator, group).await?;
+                    present.offsets.insert(group.clone(), commits);
                 }
                 Target::Acl { .. } if present.acls.is_none() => {
                     let (_, list) = access::acls(session, &[AclFilter::default()]).await?;
@@ -93,7 +93,7 @@ impl Present {
             }
             Target::Offset { group, partition } => {
                 let (topic, number) = args::partition(partition).ok()?;
-                Value::Number(find_offset(self.offsets.get(group)?, &topic, number)?)
+                offsets::find_value(self.offsets.get(group)?, &topic, number)
             }
             Target::Acl { acl } => Value::Flag(self.acls.as_ref()?.contains(&acl_fields(acl))),
             Target::Quota { entity, key } => {

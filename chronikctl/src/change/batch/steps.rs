@@ -129,13 +129,17 @@ impl Request {
                     reset: vec![name],
                 }
             }
-            (Target::Offset { group, partition }, Value::Absent | Value::Number(_)) => {
+            (
+                Target::Offset { group, partition },
+                Value::Absent | Value::Number(_) | Value::Commit { .. },
+            ) => {
                 let (topic, partition) = args::partition(&partition).map_err(Failure::usage)?;
                 let moves = vec![Move {
                     topic,
                     partition,
                     from: write.before.number(),
                     to: write.after.number(),
+                    metadata: write.after.metadata(),
                 }];
                 Request::MoveOffsets { group, moves }
             }

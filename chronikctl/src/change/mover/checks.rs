@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_admin::CheckCode;
 use chronik_admin::v1::Reassignment;
 use chronik_analysis::placement::MAX_DISK_PERCENT;
 
@@ -25,7 +26,11 @@ pub(super) fn check_all(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignmen
     } else {
         format!("node {} is unreachable", listed(&unreachable))
     };
-    plan.check("TARGET_UNREACHABLE", unreachable.is_empty(), message);
+    plan.check(
+        CheckCode::TargetUnreachable,
+        unreachable.is_empty(),
+        message,
+    );
 
     check_disks(plan, cluster, moves);
 }
@@ -70,7 +75,7 @@ fn check_disks(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignment]) {
             "node {} would have a disk that is at least {MAX_DISK_PERCENT} % full",
             listed(&full)
         );
-        plan.check("DISK_TOO_FULL", false, message);
+        plan.check(CheckCode::DiskTooFull, false, message);
     } else if !unknown_disks.is_empty() {
         plan.change(format!(
             "node {} does not report its disk space: check it yourself",
@@ -82,7 +87,11 @@ fn check_disks(plan: &mut Plan, cluster: &Cluster, moves: &[Reassignment]) {
             plural(unknown_sizes, "new replica")
         ));
     } else {
-        plan.check("DISK_TOO_FULL", true, "all target nodes have disk space");
+        plan.check(
+            CheckCode::DiskTooFull,
+            true,
+            "all target nodes have disk space",
+        );
     }
 }
 
@@ -124,7 +133,7 @@ mod tests {
         }
     }
 
-    fn failed_checks(cluster: &Cluster, from: &[NodeId], to: &[NodeId]) -> Vec<String> {
+    fn failed_checks(cluster: &Cluster, from: &[NodeId], to: &[NodeId]) -> Vec<&'static str> {
         let planned = Reassignment {
             group: "t/0".to_owned(),
             from: from.to_vec(),
@@ -135,7 +144,7 @@ mod tests {
         plan.checks
             .into_iter()
             .filter(|check| !check.passed)
-            .map(|check| check.name)
+            .map(|check| check.code.name())
             .collect()
     }
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chronik_admin::Code;
 use chronik_admin::v1::{Operation, PlacementPlan};
+use chronik_admin::{CheckCode, Code};
 
 use super::waves::{self, Revert, Step};
 use super::{Request, throttle};
@@ -61,6 +61,7 @@ impl<'a> KafkaMover<'a> {
         ledger.require_idle()?;
 
         let observed = observe(&mut self.kafka, None).await?;
+        let mut differences = Vec::new();
         for planned in &moves {
             let unknown = planned
                 .adding()
@@ -69,9 +70,12 @@ impl<'a> KafkaMover<'a> {
             let conflict = waves::find_conflict(planned, &observed)
                 .or(unknown.map(|node| format!("node {node} is not a live broker")));
             if let Some(conflict) = conflict {
-                let message = format!("the assignment has changed: {}: {conflict}", planned.name());
-                return Err(Failure::new(Code::Stale, message).hint("chronikctl rebalance plan"));
+                differences.push(format!("{}: {conflict}", planned.name()));
             }
+        }
+        if !differences.is_empty() {
+            let message = format!("the assignment has changed: {}", differences.join("; "));
+            return Err(Failure::new(Code::Stale, message).hint("chronikctl rebalance plan"));
         }
 
         let message = match observed.targets.keys().next() {
@@ -80,7 +84,11 @@ impl<'a> KafkaMover<'a> {
             }
             None => "no other reassignment is running".to_owned(),
         };
-        plan.check("OPERATION_RUNNING", observed.targets.is_empty(), message);
+        plan.check(
+            CheckCode::OperationRunning,
+            observed.targets.is_empty(),
+            message,
+        );
 
         plan.change("this command submits the reassignments in waves, and has to run until the last one is done");
         if request.wanted.goal == "drain" {

@@ -1,5 +1,6 @@
 //! Chronik's admin API as a source of the model.
 
+pub(crate) mod archive;
 mod calls;
 pub(crate) mod collect;
 pub(crate) mod direct;

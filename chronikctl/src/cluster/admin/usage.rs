@@ -94,6 +94,10 @@ fn apply_sizes(cluster: &mut Cluster, list: &TopicList, part: Part) {
         if let (Some(topic), Some(usage)) = (cluster.topic_mut(&summary.name), summary.usage) {
             topic.size_bytes = Reading::Measured(usage.size_bytes);
             topic.remote_bytes = Reading::Measured(usage.remote_bytes);
+            if usage.records_in > 0 {
+                topic.record_bytes =
+                    Reading::Estimated(usage.bytes_in as f64 / usage.records_in as f64);
+            }
         }
     }
 

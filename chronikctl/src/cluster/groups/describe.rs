@@ -4,29 +4,29 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chronik_admin::Code;
-use chronik_admin::lag::NO_OFFSET;
+use chronik_admin::lag::{CONSUMER, NO_OFFSET, SHARE};
 use chronik_admin::v1::{Group, GroupMember, GroupOffset, GroupSummary};
-use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
 use kafka_protocol::messages::{
-    ConsumerGroupDescribeRequest, ConsumerProtocolAssignment, DescribeGroupsRequest, GroupId,
-    OffsetFetchRequest, consumer_group_describe_response, describe_groups_response,
+    ConsumerProtocolAssignment, DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
+    OffsetFetchRequest, OffsetFetchResponse, describe_groups_response,
 };
 
+use super::protocols;
 use super::requests::{DEAD, TopicOffsets, offset_fetch_request, parse_commits};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, text};
+use crate::kafka::{Kafka, Versioned, check, text};
 
 const GROUPS_PER_REQUEST: usize = 100;
-/// The protocol type of groups whose members are assigned partitions, and the name of the protocol of KIP-848.
-const CONSUMER: &str = "consumer";
+/// The name of the protocol of DescribeGroups. Each later protocol has the name of its protocol type.
+const CLASSIC: &str = "classic";
 
 /// A result for each group, by its name.
-type ByGroup<T> = BTreeMap<String, Result<T, Failure>>;
+pub(super) type ByGroup<T> = BTreeMap<String, Result<T, Failure>>;
 
 /// Groups that have the same coordinator.
-struct Batch {
+pub(super) struct Batch {
     node: i32,
     ids: Vec<GroupId>,
 }
@@ -36,22 +36,21 @@ pub(super) async fn describe_groups(
     kafka: &mut Kafka,
     listings: &[GroupSummary],
 ) -> Vec<Result<Group, Failure>> {
-    let mut described = describe_classic(kafka, &split_into_batches(listings.iter())).await;
+    let batches = split_into_batches(listings.iter());
+    let mut described = describe_classic(kafka, &batches).await;
 
-    // DescribeGroups reports a group with the consumer protocol as dead.
-    if kafka.offers(&ConsumerGroupDescribeRequest::default()) {
-        let dead = listings
-            .iter()
-            .filter(|listing| matches!(described.get(&listing.group), Some(Ok(group)) if group.state == DEAD));
-        let batches = split_into_batches(dead);
-        described.extend(describe_consumer_protocol(kafka, &batches).await);
-    }
+    // DescribeGroups reports the groups of all later protocols as dead.
+    let batches = select(listings, &described, is_dead);
+    described.extend(Box::pin(protocols::describe_consumer_groups(kafka, &batches)).await);
+    let batches = select(listings, &described, is_dead);
+    described.extend(Box::pin(protocols::describe_streams_groups(kafka, &batches)).await);
+    let batches = select(listings, &described, is_dead);
+    described.extend(Box::pin(protocols::describe_share_groups(kafka, &batches)).await);
 
-    let readable = listings
-        .iter()
-        .filter(|listing| matches!(described.get(&listing.group), Some(Ok(_))));
-    let batches = split_into_batches(readable);
-    let mut commits = fetch_commits(kafka, &batches).await;
+    let batches = select(listings, &described, |group| group.group_protocol != SHARE);
+    let mut offsets = Box::pin(fetch_commits(kafka, &batches)).await;
+    let batches = select(listings, &described, |group| group.group_protocol == SHARE);
+    offsets.extend(Box::pin(protocols::fetch_share_offsets(kafka, &batches)).await);
 
     listings
         .iter()
@@ -59,15 +58,36 @@ pub(super) async fn describe_groups(
             let mut group = take_result(&mut described, &listing.group)?;
             group.coordinator = listing.coordinator;
 
-            // We do not read the members of these. A streams group is judged by its commits, and a share group has none.
-            if matches!(listing.protocol_type.as_str(), "share" | "streams") {
-                group.state.clone_from(&listing.state);
-                group.protocol_type.clone_from(&listing.protocol_type);
+            // A group of a familiar protocol is dead if it has been deleted since it was listed.
+            let protocol = listing.group_protocol.as_str();
+            if is_dead(&group) && !matches!(protocol, "" | CLASSIC | CONSUMER) {
+                let message = format!("cannot describe {protocol} group {}", group.group);
+                return Err(Failure::new(Code::Internal, message));
             }
-            add_commits(&mut group, take_result(&mut commits, &listing.group)?);
+
+            group
+                .offsets
+                .extend(take_result(&mut offsets, &listing.group)?);
+            merge_offsets(&mut group.offsets);
             Ok(group)
         })
         .collect()
+}
+
+fn is_dead(group: &Group) -> bool {
+    group.state == DEAD
+}
+
+/// Returns the groups that have been described and meet a condition.
+fn select(
+    listings: &[GroupSummary],
+    described: &ByGroup<Group>,
+    condition: fn(&Group) -> bool,
+) -> Vec<Batch> {
+    let selected = listings.iter().filter(
+        |listing| matches!(described.get(&listing.group), Some(Ok(group)) if condition(group)),
+    );
+    split_into_batches(selected)
 }
 
 fn split_into_batches<'a>(listings: impl Iterator<Item = &'a GroupSummary>) -> Vec<Batch> {
@@ -89,12 +109,33 @@ fn split_into_batches<'a>(listings: impl Iterator<Item = &'a GroupSummary>) -> V
     batches
 }
 
-impl Batch {
-    fn fail<T>(&self, results: &mut ByGroup<T>, failure: &Failure) {
-        for id in &self.ids {
-            results.insert(id.to_string(), Err(failure.clone()));
+/// Sends a request for each batch, and collects the results that `parse` finds in the responses. It leaves out the groups
+/// of a broker that does not offer the request.
+pub(super) async fn send_batches<R: Versioned, T>(
+    kafka: &mut Kafka,
+    batches: &[Batch],
+    build: impl Fn(Vec<GroupId>) -> R,
+    parse: impl Fn(R::Response, &mut ByGroup<T>),
+) -> ByGroup<T> {
+    let mut requests = Vec::new();
+    for batch in batches {
+        requests.push((batch.node, build(batch.ids.clone())));
+    }
+    let responses = kafka.send_each(requests).await;
+
+    let mut results = ByGroup::new();
+    for (batch, (_, response)) in batches.iter().zip(responses) {
+        match response {
+            Ok(response) => parse(response, &mut results),
+            Err(failure) if failure.is_not_offered() => {}
+            Err(failure) => {
+                for id in &batch.ids {
+                    results.insert(id.to_string(), Err(failure.clone()));
+                }
+            }
         }
     }
+    results
 }
 
 fn take_result<T>(results: &mut ByGroup<T>, group: &str) -> Result<T, Failure> {
@@ -107,27 +148,17 @@ fn take_result<T>(results: &mut ByGroup<T>, group: &str) -> Result<T, Failure> {
 }
 
 async fn describe_classic(kafka: &mut Kafka, batches: &[Batch]) -> ByGroup<Group> {
-    let mut requests = Vec::new();
-    for batch in batches {
-        requests.push((
-            batch.node,
-            DescribeGroupsRequest::default().with_groups(batch.ids.clone()),
-        ));
-    }
-    let responses = kafka.send_each(requests).await;
-
-    let mut results = ByGroup::new();
-    for (batch, (_, response)) in batches.iter().zip(responses) {
-        match response {
-            Ok(response) => {
-                for group in &response.groups {
-                    results.insert(group.group_id.to_string(), parse_classic(group));
-                }
+    send_batches(
+        kafka,
+        batches,
+        |ids| DescribeGroupsRequest::default().with_groups(ids),
+        |response: DescribeGroupsResponse, results: &mut ByGroup<Group>| {
+            for group in &response.groups {
+                results.insert(group.group_id.to_string(), parse_classic(group));
             }
-            Err(failure) => batch.fail(&mut results, &failure),
-        }
-    }
-    results
+        },
+    )
+    .await
 }
 
 fn parse_classic(described: &describe_groups_response::DescribedGroup) -> Result<Group, Failure> {
@@ -136,7 +167,7 @@ fn parse_classic(described: &describe_groups_response::DescribedGroup) -> Result
         state: described.group_state.to_string(),
         protocol_type: described.protocol_type.to_string(),
         protocol: described.protocol_data.to_string(),
-        group_protocol: "classic".to_owned(),
+        group_protocol: CLASSIC.to_owned(),
         ..Group::default()
     };
     check(
@@ -175,134 +206,47 @@ fn parse_assignment(bytes: &Bytes) -> Option<ConsumerProtocolAssignment> {
     chronik_client::decode(after_version, 0).ok()
 }
 
-/// Leaves out the groups that do not have the consumer protocol.
-async fn describe_consumer_protocol(kafka: &mut Kafka, batches: &[Batch]) -> ByGroup<Group> {
-    let mut requests = Vec::new();
-    for batch in batches {
-        requests.push((
-            batch.node,
-            ConsumerGroupDescribeRequest::default().with_group_ids(batch.ids.clone()),
-        ));
-    }
-    let responses = kafka.send_each(requests).await;
-
-    let absent = [
-        ResponseError::GroupIdNotFound.code(),
-        ResponseError::UnsupportedVersion.code(),
-    ];
-    let mut results = ByGroup::new();
-    for (batch, (_, response)) in batches.iter().zip(responses) {
-        match response {
-            Ok(response) => {
-                for group in response
-                    .groups
-                    .iter()
-                    .filter(|group| !absent.contains(&group.error_code))
-                {
-                    results.insert(group.group_id.to_string(), parse_consumer_protocol(group));
-                }
+async fn fetch_commits(kafka: &mut Kafka, batches: &[Batch]) -> ByGroup<Vec<GroupOffset>> {
+    let mut commits = send_batches(
+        kafka,
+        batches,
+        |ids| {
+            let groups = ids.into_iter().map(|id| {
+                OffsetFetchRequestGroup::default()
+                    .with_group_id(id)
+                    .with_topics(None)
+            });
+            OffsetFetchRequest::default().with_groups(groups.collect())
+        },
+        |response: OffsetFetchResponse, results: &mut ByGroup<TopicOffsets>| {
+            for group in &response.groups {
+                results.insert(group.group_id.to_string(), parse_batched_commits(group));
             }
-            Err(failure) if failure.is_not_offered() => {}
-            Err(failure) => batch.fail(&mut results, &failure),
-        }
-    }
-    results
-}
+        },
+    )
+    .await;
 
-fn parse_consumer_protocol(
-    described: &consumer_group_describe_response::DescribedGroup,
-) -> Result<Group, Failure> {
-    let mut group = Group {
-        group: described.group_id.to_string(),
-        state: described.group_state.to_string(),
-        protocol_type: CONSUMER.to_owned(),
-        protocol: described.assignor_name.to_string(),
-        group_protocol: CONSUMER.to_owned(),
-        epoch: Some(described.group_epoch),
-        ..Group::default()
-    };
-    check(
-        described.error_code,
-        &format!("group {}", group.group),
-        None,
-    )?;
-
-    for (index, member) in described.members.iter().enumerate() {
-        group.members.push(GroupMember {
-            member_id: member.member_id.to_string(),
-            instance_id: member.instance_id.as_ref().map(ToString::to_string),
-            client_id: member.client_id.to_string(),
-            client_host: member.client_host.to_string(),
-        });
-
-        for topic in &member.assignment.topic_partitions {
-            add_assigned(
-                &mut group,
-                topic.topic_name.as_str(),
-                &topic.partitions,
-                Some(index as u32),
-            );
-        }
-        // A partition that its previous owner has not released yet is assigned to no member, but it counts.
-        for topic in &member.target_assignment.topic_partitions {
-            add_assigned(
-                &mut group,
-                topic.topic_name.as_str(),
-                &topic.partitions,
-                None,
-            );
-        }
-    }
-    Ok(group)
-}
-
-/// Kafka 2.8 has no request for several groups, so they are fetched one by one there.
-async fn fetch_commits(kafka: &mut Kafka, batches: &[Batch]) -> ByGroup<TopicOffsets> {
-    let mut requests = Vec::new();
-    for batch in batches {
-        let groups = batch.ids.iter().map(|id| {
-            OffsetFetchRequestGroup::default()
-                .with_group_id(id.clone())
-                .with_topics(None)
-        });
-        requests.push((
-            batch.node,
-            OffsetFetchRequest::default().with_groups(groups.collect()),
-        ));
-    }
-    let responses = kafka.send_each(requests).await;
-
-    let mut results = ByGroup::new();
+    // Kafka 2.8 has no request for several groups, so they are fetched one by one there.
+    let mut names = Vec::new();
     let mut singles = Vec::new();
-    for (batch, (node, response)) in batches.iter().zip(responses) {
-        match response {
-            Ok(response) => {
-                for group in &response.groups {
-                    results.insert(group.group_id.to_string(), parse_batched_commits(group));
-                }
+    for batch in batches {
+        for id in &batch.ids {
+            if !commits.contains_key(id.as_str()) {
+                names.push(id.to_string());
+                singles.push((batch.node, offset_fetch_request(id.as_str())));
             }
-            Err(failure) if failure.is_not_offered() => {
-                singles.extend(
-                    batch
-                        .ids
-                        .iter()
-                        .map(|id| (node, offset_fetch_request(id.as_str()))),
-                );
-            }
-            Err(failure) => batch.fail(&mut results, &failure),
         }
     }
-
-    let names: Vec<String> = singles
-        .iter()
-        .map(|(_, request)| request.group_id.to_string())
-        .collect();
     let responses = kafka.send_each(singles).await;
     for (name, (_, response)) in names.into_iter().zip(responses) {
-        let commits = response.and_then(|response| parse_commits(&name, &response));
-        results.insert(name, commits);
+        let single = response.and_then(|response| parse_commits(&name, &response));
+        commits.insert(name, single.map(|single| single.offsets));
     }
-    results
+
+    commits
+        .into_iter()
+        .map(|(name, topics)| (name, topics.map(list_commits)))
+        .collect()
 }
 
 fn parse_batched_commits(group: &OffsetFetchResponseGroup) -> Result<TopicOffsets, Failure> {
@@ -325,7 +269,12 @@ fn parse_batched_commits(group: &OffsetFetchResponseGroup) -> Result<TopicOffset
 }
 
 /// An assigned partition counts even without a commit, because a consumer may hang before its first one.
-fn add_assigned(group: &mut Group, topic: &str, partitions: &[i32], member: Option<u32>) {
+pub(super) fn add_assigned(
+    group: &mut Group,
+    topic: &str,
+    partitions: &[i32],
+    member: Option<u32>,
+) {
     // No topic has a longer name. A made-up one must not be copied for each of its partitions.
     const MAX_TOPIC_NAME_BYTES: usize = 249;
     if topic.len() > MAX_TOPIC_NAME_BYTES {
@@ -343,11 +292,11 @@ fn add_assigned(group: &mut Group, topic: &str, partitions: &[i32], member: Opti
     }
 }
 
-/// Merges the commits with the assigned partitions into one sorted list.
-fn add_commits(group: &mut Group, commits: TopicOffsets) {
+fn list_commits(commits: TopicOffsets) -> Vec<GroupOffset> {
+    let mut list = Vec::new();
     for (topic, offsets) in commits {
         for (partition, committed) in offsets {
-            group.offsets.push(GroupOffset {
+            list.push(GroupOffset {
                 topic: topic.clone(),
                 partition: partition.cast_unsigned(),
                 committed,
@@ -355,17 +304,25 @@ fn add_commits(group: &mut Group, commits: TopicOffsets) {
             });
         }
     }
+    list
+}
 
-    group
-        .offsets
-        .sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-    group.offsets.dedup_by(|next, kept| {
-        let is_same = next.topic == kept.topic && next.partition == kept.partition;
-        if is_same {
-            kept.committed = kept.committed.max(next.committed);
-            kept.member = kept.member.or(next.member);
+/// Sorts the commits and the assignments, and merges those of the same partition.
+fn merge_offsets(offsets: &mut Vec<GroupOffset>) {
+    offsets.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    offsets.dedup_by(|next, kept| {
+        if next.topic != kept.topic || next.partition != kept.partition {
+            return false;
         }
-        is_same
+
+        kept.committed = kept.committed.max(next.committed);
+        kept.share_lag = kept.share_lag.or(next.share_lag);
+        if kept.member.is_none() {
+            kept.member = next.member;
+        } else if next.member != kept.member {
+            kept.other_members.extend(next.member);
+        }
+        true
     });
 }
 
@@ -378,10 +335,14 @@ mod tests {
         let mut group = Group::default();
         add_assigned(&mut group, "orders", &[1, 0], None);
         add_assigned(&mut group, "orders", &[0], Some(3));
-        add_commits(
-            &mut group,
-            TopicOffsets::from([("orders".to_owned(), BTreeMap::from([(0, 70), (2, 5)]))]),
-        );
+        add_assigned(&mut group, "orders", &[0], Some(4));
+        let commits = BTreeMap::from([(0, 70), (2, 5)]);
+        group.offsets.extend(list_commits(TopicOffsets::from([(
+            "orders".to_owned(),
+            commits,
+        )])));
+        merge_offsets(&mut group.offsets);
+        assert_eq!(group.offsets[0].other_members, [4]);
 
         let rows: Vec<_> = group
             .offsets

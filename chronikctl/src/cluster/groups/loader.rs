@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::client::Client;
+use chronik_admin::lag::STREAMS;
 use chronik_admin::v1::{Group, GroupDescribeRequest, GroupLag, GroupLagRequest, GroupSummary};
 use chronik_admin::{AdminError, Code};
 
 use super::describe::describe_groups;
 use super::probes::Probes;
-use super::{Groups, requests};
+use super::{Groups, OFFSETS_TOPIC, requests};
 use crate::cluster::kafka::configs;
 use crate::cluster::{Cluster, Part, PartitionSet, Sources, Want, Why};
 use crate::exit::Failure;
@@ -18,7 +19,6 @@ use crate::session::Session;
 
 /// A denied request is not repeated for this long, so that it does not fill the broker's audit log.
 pub(super) const DENIED_PAUSE_MS: u64 = 300_000;
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// What the Kafka source remembers between polls.
 #[derive(Default)]
@@ -321,6 +321,13 @@ async fn load_cleanup_policies(sources: &mut Sources<'_>, cluster: &mut Cluster,
 }
 
 fn add_log_bounds(group: &mut Group, cluster: &Cluster) {
+    // The topics of a Streams task may differ in their number of partitions, so its assignment can name too many.
+    group.offsets.retain(|offset| {
+        let topic = cluster.topic(&offset.topic);
+        group.protocol_type != STREAMS
+            || topic.is_none_or(|topic| topic.partition(offset.partition.cast_signed()).is_some())
+    });
+
     for offset in &mut group.offsets {
         let Some(topic) = cluster.topic(&offset.topic) else {
             continue;

@@ -5,20 +5,27 @@
 
 mod describe;
 mod loader;
+pub(crate) mod memberless;
 mod probes;
+mod protocols;
 pub(crate) mod readers;
 pub(crate) mod requests;
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
 use chronik_admin::v1::{Group, GroupLag, GroupLags};
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
-use super::{Cluster, Part, Want, Why};
+use super::{Cluster, Part, Poller, Want, Why};
 use crate::exit::Failure;
+use crate::output::Progress;
 
 pub(crate) use loader::Loader;
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -86,6 +93,38 @@ pub(crate) fn want(group: Option<&str>) -> Want {
     let mut want = Want::of(&[Part::Groups]);
     want.groups = group.map(|name| vec![name.to_owned()]);
     want
+}
+
+/// Feeds the lag engine with further samples of the loaded groups, for as long as `find_open_question` names one.
+pub(crate) async fn watch(
+    poller: &mut Poller<'_>,
+    want: &Want,
+    limit: Duration,
+    find_open_question: impl Fn(&Cluster) -> Option<String>,
+) -> Result<(), Failure> {
+    let started = Instant::now();
+    let mut progress = Progress::new();
+
+    while let Some(question) = find_open_question(poller.cluster()) {
+        let left = limit.saturating_sub(started.elapsed());
+        if left.is_zero() {
+            break;
+        }
+        progress.show(&format!(
+            "watching for up to {}s more (--for 0s answers at once): {question}",
+            left.as_secs()
+        ));
+
+        let pause = poller.pause();
+        sleep(pause.min(left)).await;
+        if pause < left {
+            poller.poll(want).await?;
+        } else {
+            // The last sample is not due yet.
+            poller.refresh(want).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the rows of the groups, or why there are none.

@@ -1,13 +1,14 @@
-//! Fetches the batch at a committed offset, for what the offsets alone do not tell: its age, whether it is only a
-//! transaction marker, and whether an open transaction begins there.
+//! Fetches the batch at a committed offset, for what the offsets alone do not tell: its age, whether only
+//! transaction markers and aborted records follow, and whether an open transaction begins there.
 //!
 //! A Fetch returns a whole batch, so the results are kept until the commit moves, and a poll sends only a few.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::{Group, GroupOffset};
-use chronik_client::{complete_batches, requests};
+use chronik_client::{AbortedBatches, complete_batches, requests};
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_response::PartitionData;
 
 use super::loader::DENIED_PAUSE_MS;
@@ -20,6 +21,10 @@ const FETCHES_PER_POLL: usize = 16;
 /// A larger lag is taken for records without a look. That many markers fit into `FETCH_BYTES`.
 const MAX_MARKERS: i64 = 50;
 const FETCH_BYTES: i32 = 4096;
+/// A poll skips aborted records at one position with at most this many requests of this size.
+const SCAN_FETCHES: usize = 5;
+const SCAN_BYTES: i32 = 1 << 20;
+const READ_COMMITTED: i8 = 1;
 /// A result that may have changed is fetched again after this time, and a commit that has not moved for as long is
 /// checked for an open transaction. That is well before it counts as a stall.
 const RECHECK_AFTER_MS: u64 = 15_000;
@@ -40,8 +45,9 @@ struct Position {
     offset: i64,
     since_ms: u64,
     fetched_ms: Option<u64>,
-    /// From `offset` up to here the log has only transaction markers.
-    markers_end: i64,
+    /// From `offset` up to here the log has only transaction markers and aborted records.
+    skipped_end: i64,
+    scan: Scan,
     /// Whether a batch of records follows those.
     has_records: bool,
     timestamp_ms: Option<i64>,
@@ -49,12 +55,23 @@ struct Position {
     blocked_at: Option<i64>,
 }
 
+/// What the next Fetch at a position is for.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Scan {
+    /// The next batch, also if it belongs to an open transaction.
+    #[default]
+    NextBatch,
+    /// The outcome of that batch's transaction, which only a Fetch of committed records tells.
+    Outcome,
+    /// The end of the aborted records.
+    Aborted,
+}
+
 /// A Fetch that is worth sending.
 struct Candidate<'a> {
     group: &'a str,
     partition: &'a GroupOffset,
     leader: i32,
-    offset: i64,
     /// Those that have waited longest go first, so that busy groups do not crowd out a stalled one.
     waiting_since_ms: u64,
 }
@@ -89,7 +106,10 @@ impl Probes {
         self.has_polled = true;
 
         for chunk in candidates.chunks(FETCHES_PER_POLL) {
-            self.fetch_batches(kafka, chunk, now_ms).await;
+            let mut unfinished: Vec<&Candidate<'_>> = chunk.iter().collect();
+            for _ in 0..SCAN_FETCHES {
+                unfinished = self.fetch_batches(kafka, unfinished, now_ms).await;
+            }
         }
 
         for group in groups {
@@ -99,6 +119,7 @@ impl Probes {
                 if let Some(position) = positions.get(&partition.name()) {
                     timestamp_ms = position.timestamp_ms;
                     partition.last_stable_offset = position.blocked_at;
+                    partition.maybe_aborted = position.scan == Scan::Aborted;
                     partition.only_markers =
                         partition.end.and_then(|end| position.has_only_markers(end));
                 }
@@ -145,6 +166,7 @@ impl Probes {
                 _ => Position {
                     topic_id: partition.topic_id.clone(),
                     offset,
+                    skipped_end: offset,
                     since_ms: now_ms,
                     ..Position::default()
                 },
@@ -165,7 +187,6 @@ impl Probes {
                     group: &group.group,
                     partition,
                     leader: leader as i32,
-                    offset,
                     waiting_since_ms: position.fetched_ms.unwrap_or(position.since_ms),
                 });
             }
@@ -174,58 +195,64 @@ impl Probes {
         candidates
     }
 
-    /// Sends one request for each partition, because only a response's first batch may exceed the size limit.
-    async fn fetch_batches(
+    /// Sends one request for each partition, because only a response's first batch may exceed the size limit. Returns the
+    /// candidates that need another one.
+    async fn fetch_batches<'a>(
         &mut self,
         kafka: &mut Kafka,
-        candidates: &[Candidate<'_>],
+        candidates: Vec<&'a Candidate<'a>>,
         now_ms: u64,
-    ) {
+    ) -> Vec<&'a Candidate<'a>> {
         let mut sent = Vec::new();
         let mut fetches = Vec::new();
         for candidate in candidates {
-            let partition = candidate.partition;
-            if !self.denied_at_ms.contains_key(&partition.topic) {
-                let offsets = [(partition.partition.cast_signed(), candidate.offset)];
+            if !self.denied_at_ms.contains_key(&candidate.partition.topic)
+                && let Some(position) = self.find_position(candidate)
+            {
                 fetches.push((
                     candidate.leader,
-                    requests::fetch(&partition.topic, offsets, FETCH_BYTES),
+                    position.build_request(candidate.partition),
                 ));
                 sent.push(candidate);
             }
         }
         let responses = kafka.send_each(fetches).await;
 
+        let mut unfinished = Vec::new();
         for (candidate, (_, response)) in sent.into_iter().zip(responses) {
-            let positions = self.positions.get_mut(candidate.group);
-            let Some(position) =
-                positions.and_then(|positions| positions.get_mut(&candidate.partition.name()))
-            else {
+            let Some(position) = self.find_position(candidate) else {
                 continue;
             };
             position.fetched_ms = Some(now_ms);
 
             // After a failure the lag in time is estimated.
             let Ok(response) = response else { continue };
-            for data in response
+            let Some(data) = response
                 .responses
-                .iter()
-                .flat_map(|topic| &topic.partitions)
-            {
-                if data.error_code == 0 {
-                    position.read_batches(data);
-                } else if data.error_code == ResponseError::TopicAuthorizationFailed.code() {
-                    self.denied_at_ms
-                        .insert(candidate.partition.topic.clone(), now_ms);
-                }
+                .first()
+                .and_then(|topic| topic.partitions.first())
+            else {
+                continue;
+            };
+            if data.error_code == ResponseError::TopicAuthorizationFailed.code() {
+                self.denied_at_ms
+                    .insert(candidate.partition.topic.clone(), now_ms);
+            } else if data.error_code == 0 && position.read_batches(data) {
+                unfinished.push(candidate);
             }
         }
+        unfinished
+    }
+
+    fn find_position(&mut self, candidate: &Candidate<'_>) -> Option<&mut Position> {
+        let positions = self.positions.get_mut(candidate.group)?;
+        positions.get_mut(&candidate.partition.name())
     }
 }
 
 impl Position {
     fn has_only_markers(&self, end: i64) -> Option<bool> {
-        if self.markers_end >= end {
+        if self.skipped_end >= end {
             Some(true)
         } else if self.has_records {
             Some(false)
@@ -242,33 +269,63 @@ impl Position {
         may_have_changed && now_ms >= fetched_ms + RECHECK_AFTER_MS
     }
 
-    fn read_batches(&mut self, data: &PartitionData) {
-        self.markers_end = self.offset;
+    fn build_request(&self, partition: &GroupOffset) -> FetchRequest {
+        let offsets = [(partition.partition.cast_signed(), self.skipped_end)];
+        let max_bytes = if self.scan == Scan::Aborted {
+            SCAN_BYTES
+        } else {
+            FETCH_BYTES
+        };
+        let mut request = requests::fetch(&partition.topic, offsets, max_bytes);
+        if self.scan != Scan::NextBatch {
+            request.isolation_level = READ_COMMITTED;
+        }
+        request
+    }
+
+    /// Skips markers and aborted records. Returns whether another Fetch would tell more.
+    fn read_batches(&mut self, data: &PartitionData) -> bool {
+        let knows_outcomes = self.scan != Scan::NextBatch;
+        let stable = data.last_stable_offset;
+        let first_offset = self.skipped_end;
+        self.scan = Scan::NextBatch;
+        self.has_records = false;
+
+        let mut aborted =
+            AbortedBatches::new(data.aborted_transactions.clone().unwrap_or_default());
         let batches = data.records.as_deref().unwrap_or_default();
-        for (header, _) in complete_batches(batches).map_while(Result::ok) {
-            if header.next_offset() <= self.offset {
+        for (header, batch) in complete_batches(batches).map_while(Result::ok) {
+            let is_aborted = aborted.is_aborted(&header, batch);
+            if header.next_offset() <= self.skipped_end {
                 continue;
             }
-            // A marker's time stands in if the batch after it did not fit into the response.
             if header.max_timestamp >= 0 {
                 self.timestamp_ms = Some(header.max_timestamp);
             }
-            if !header.is_control() {
-                self.has_records = true;
-                break;
+
+            if header.is_control() || is_aborted {
+                self.skipped_end = header.next_offset();
+                continue;
             }
-            self.markers_end = header.next_offset();
+            if header.is_transactional() && header.base_offset < stable && !knows_outcomes {
+                self.scan = Scan::Outcome;
+            } else {
+                self.has_records = true;
+            }
+            break;
         }
 
-        // Markers are small, so a response that ends early after a few of them was cut at a batch of records.
-        if self.markers_end > self.offset && self.markers_end < data.high_watermark {
-            self.has_records = true;
-        }
-
-        let stable = data.last_stable_offset;
         self.blocked_at = None;
-        if stable < data.high_watermark && (self.offset..=self.markers_end).contains(&stable) {
+        if stable < data.high_watermark && (self.offset..=self.skipped_end).contains(&stable) {
             self.blocked_at = Some(stable);
         }
+
+        let is_cut_short = !self.has_records
+            && first_offset < self.skipped_end
+            && self.skipped_end < data.high_watermark;
+        if is_cut_short && knows_outcomes && self.skipped_end < stable {
+            self.scan = Scan::Aborted;
+        }
+        is_cut_short || self.scan == Scan::Outcome
     }
 }

@@ -1,21 +1,24 @@
 //! Finds the consumer groups that a deletion of records would affect.
 
+use std::collections::BTreeSet;
+
 use chronik_admin::Code;
 use chronik_admin::v1::Group;
 
+use super::OFFSETS_TOPIC;
 use super::describe::describe_groups;
+use super::memberless::{Committer, find_committers};
 use super::requests::{self, DEAD};
 use crate::cluster::kafka::lookup;
 use crate::cluster::visibility::require_all_groups;
 use crate::kafka::Kafka;
 
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
-
 /// All groups, with their assignments and commits.
 #[derive(Default)]
 pub(crate) struct Readers {
     pub(crate) groups: Vec<Group>,
-    /// Why some groups could not be read, although the user may read them.
+    committers: Vec<Committer>,
+    /// Why some groups that exist could not be read.
     pub(crate) outage: Option<String>,
     /// Whether ACLs may hide further groups from this user.
     pub(crate) are_some_hidden: bool,
@@ -40,7 +43,7 @@ impl Readers {
         for described in Box::pin(describe_groups(kafka, &list.groups)).await {
             match described {
                 Ok(group) => readers.groups.push(group),
-                Err(failure) => failures.push(failure),
+                Err(failure) => readers.outage = Some(failure.error.message),
             }
         }
         failures.extend(require_all_groups(kafka).await.err());
@@ -55,22 +58,37 @@ impl Readers {
         readers
     }
 
-    /// Returns the groups that have a live member for this topic.
+    /// Also finds the groups that consume these topics without having members, which may take a few seconds.
+    pub(crate) async fn load_for_topics(kafka: &mut Kafka, topics: &[String]) -> Readers {
+        let mut readers = Box::pin(Readers::load(kafka)).await;
+        readers.committers = Box::pin(find_committers(kafka, &readers.groups, topics)).await;
+        readers
+    }
+
+    /// Returns the groups that have a live consumer of this topic.
     pub(crate) fn find_consuming(&self, topic: &str) -> Vec<&str> {
-        let consuming = self
-            .groups
-            .iter()
-            .filter(|group| is_consuming(group, topic));
-        consuming.map(|group| group.group.as_str()).collect()
+        let mut names = BTreeSet::new();
+        for group in &self.groups {
+            if is_consuming(group, topic) {
+                names.insert(group.group.as_str());
+            }
+        }
+        for committer in &self.committers {
+            if committer.topic == topic {
+                names.insert(committer.group.as_str());
+            }
+        }
+        Vec::from_iter(names)
     }
 }
 
-fn is_consuming(group: &Group, topic: &str) -> bool {
+/// Whether a member of the group reads this topic.
+pub(crate) fn is_consuming(group: &Group, topic: &str) -> bool {
     if matches!(group.state.as_str(), "Empty" | DEAD) {
         return false;
     }
 
-    // The assignment is unknown during a rebalance and in a streams group. Then the commits show what the group reads.
+    // The assignment is unknown during a rebalance. Then the commits show what the group reads.
     let is_assignment_known = group.state == "Stable" && !group.members.is_empty();
     group
         .offsets

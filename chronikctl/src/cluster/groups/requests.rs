@@ -28,6 +28,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Offsets, by topic and partition.
 pub(crate) type TopicOffsets = BTreeMap<String, Offsets>;
 
+/// The committed offsets of a group.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Commits {
+    pub(crate) offsets: TopicOffsets,
+    /// The text that a consumer has committed with an offset, by `TOPIC/PARTITION`. Kafka Streams keeps its stream time there.
+    pub(crate) metadata: BTreeMap<String, String>,
+}
+
 #[derive(Default)]
 pub(crate) struct GroupList {
     /// By name.
@@ -144,6 +152,14 @@ pub(crate) async fn committed(
     coordinator: i32,
     group: &str,
 ) -> Result<TopicOffsets, Failure> {
+    Ok(read_commits(kafka, coordinator, group).await?.offsets)
+}
+
+pub(crate) async fn read_commits(
+    kafka: &mut Kafka,
+    coordinator: i32,
+    group: &str,
+) -> Result<Commits, Failure> {
     let response = kafka
         .send(coordinator, &offset_fetch_request(group))
         .await?;
@@ -159,19 +175,26 @@ pub(super) fn offset_fetch_request(group: &str) -> OffsetFetchRequest {
 pub(super) fn parse_commits(
     group: &str,
     response: &OffsetFetchResponse,
-) -> Result<TopicOffsets, Failure> {
+) -> Result<Commits, Failure> {
     check(response.error_code, &format!("offsets of {group}"), None)?;
 
-    let mut topics = TopicOffsets::new();
+    let mut commits = Commits::default();
     for topic in &response.topics {
-        let offsets = topic
-            .partitions
-            .iter()
-            .filter(|partition| partition.error_code == 0 && partition.committed_offset >= 0)
-            .map(|partition| (partition.partition_index, partition.committed_offset));
-        topics.insert(topic.name.to_string(), offsets.collect());
+        let offsets = commits.offsets.entry(topic.name.to_string()).or_default();
+        for partition in &topic.partitions {
+            if partition.error_code != 0 || partition.committed_offset < 0 {
+                continue;
+            }
+            offsets.insert(partition.partition_index, partition.committed_offset);
+            if let Some(metadata) = &partition.metadata
+                && !metadata.is_empty()
+            {
+                let name = format!("{}/{}", topic.name.as_str(), partition.partition_index);
+                commits.metadata.insert(name, metadata.to_string());
+            }
+        }
     }
-    Ok(topics)
+    Ok(commits)
 }
 
 /// Builds a commit from outside the group.
@@ -197,9 +220,18 @@ pub(crate) async fn commit(
     kafka: &mut Kafka,
     coordinator: i32,
     group: &str,
-    wanted: &TopicOffsets,
+    wanted: &Commits,
 ) -> Result<(), Failure> {
-    let request = commit_request(group, wanted);
+    let mut request = commit_request(group, &wanted.offsets);
+    for topic in &mut request.topics {
+        for partition in &mut topic.partitions {
+            let name = format!("{}/{}", topic.name.as_str(), partition.partition_index);
+            if let Some(metadata) = wanted.metadata.get(&name) {
+                partition.committed_metadata = Some(text(metadata));
+            }
+        }
+    }
+
     let response = kafka.send(coordinator, &request).await?;
     for topic in response.topics {
         for partition in topic.partitions {

@@ -9,8 +9,11 @@ use chronik_admin::v1::TopicInflow;
 use chronik_client::requests;
 use chronik_records::batch;
 
-use super::offsets::{Answers, Query, polling_replica};
-use crate::cluster::{self, Cluster, Part, Partition, Sources, Topic, Want};
+use super::offsets::{self, Answers, Query, polling_replica};
+use super::{configs, sizes};
+use crate::cluster::{
+    self, Cluster, Part, Partition, PartitionSet, Reading, Sources, Topic, Want, Why, totals,
+};
 use crate::exit::Failure;
 use crate::kafka::check;
 use crate::output::note;
@@ -49,17 +52,7 @@ pub(crate) async fn measure(
         let record_rates: Vec<Option<f64>> = topic
             .partitions
             .iter()
-            .map(|partition| {
-                let first = found.get(partition.leader, &topic.name, partition.index);
-                let first_at_ms =
-                    found.timestamp_ms(partition.leader, &topic.name, partition.index);
-                records_per_second(
-                    partition,
-                    first,
-                    cluster.at_ms.saturating_sub(first_at_ms.unwrap_or(0)),
-                    over_ms,
-                )
-            })
+            .map(|partition| mean_rate(&found, &topic.name, partition, cluster.at_ms, over_ms))
             .collect();
 
         let sampled_bytes = match sample_record_bytes(&mut sources, topic, &record_rates).await {
@@ -103,6 +96,50 @@ pub(crate) async fn measure(
     Ok(inflows)
 }
 
+/// Sets the records and bytes produced per second of all topics in the model to their means over a past span. It needs
+/// `Part::Sizes` for the size of records. Unlike a sample, a mean counts a burst that has just ended.
+pub(crate) async fn load_mean_rates(session: &Session, cluster: &mut Cluster, over: Duration) {
+    let mut sources = Box::new(Sources::new(session));
+    let mut partitions = PartitionSet::new();
+    for topic in &cluster.topics {
+        let indexes = topic.partitions.iter().map(|partition| partition.index);
+        partitions.insert(topic.name.clone(), indexes.collect());
+    }
+    offsets::load(&mut sources, cluster, &partitions).await;
+
+    // The admin API has counted the size of records. Without it, the settings say whether the stored size tells that.
+    let has_admin = cluster.admin.is_some();
+    if !has_admin && let Err(failure) = configs::load_all_topics(&mut sources, cluster).await {
+        cluster.record_failure(Part::Configs, &failure);
+    }
+
+    let now_ms = sources.now_ms();
+    let over_ms = u64::try_from(over.as_millis()).unwrap_or(u64::MAX);
+    let found = search_by_time(&mut sources, cluster, now_ms.saturating_sub(over_ms)).await;
+    let why = found.failure.as_ref().map_or(Why::Unreachable, Why::of);
+    for topic in &mut cluster.topics {
+        for partition in &mut topic.partitions {
+            let rate = mean_rate(&found, &topic.name, partition, now_ms, over_ms);
+            partition.records_per_second = Reading::measured_or(rate, why);
+        }
+
+        if !has_admin {
+            topic.record_bytes = sizes::estimate_record_bytes(topic);
+        }
+        let estimated = totals::estimate_rates(topic);
+        topic.rates.records_in = estimated.records_in;
+        topic.rates.bytes_in = if has_admin {
+            totals::estimate_bytes_in(topic, estimated.records_in)
+        } else {
+            estimated.bytes_in
+        };
+    }
+
+    if let Some(failure) = &found.failure {
+        cluster.record_failure(Part::Rates, failure);
+    }
+}
+
 /// Finds the first record at or after a time in each partition that has records.
 async fn search_by_time(sources: &mut Sources<'_>, cluster: &Cluster, since_ms: u64) -> Answers {
     let filled = Vec::from_iter(
@@ -129,6 +166,20 @@ async fn search_by_time(sources: &mut Sources<'_>, cluster: &Cluster, since_ms: 
             .await;
     }
     found
+}
+
+/// The records per second of a partition, from the result of [`search_by_time`].
+fn mean_rate(
+    found: &Answers,
+    topic: &str,
+    partition: &Partition,
+    now_ms: u64,
+    over_ms: u64,
+) -> Option<f64> {
+    let first = found.get(partition.leader, topic, partition.index);
+    let first_at_ms = found.timestamp_ms(partition.leader, topic, partition.index);
+    let first_age_ms = now_ms.saturating_sub(first_at_ms.unwrap_or(0));
+    records_per_second(partition, first, first_age_ms, over_ms)
 }
 
 /// `first` is the offset of the first record in the span, or -1 if there is none, and `first_age_ms` is its age.
@@ -218,7 +269,6 @@ async fn sample_record_bytes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Reading;
 
     #[test]
     fn the_mean_covers_the_span_or_what_retention_has_left_of_it() {

@@ -18,6 +18,10 @@ use crate::kafka::{Kafka, check, observers, topic_name};
 /// Offsets by partition; partitions whose leader does not respond are missing.
 pub(crate) type Offsets = BTreeMap<i32, i64>;
 
+/// The ListOffsets timestamp that asks for the first offset on the leader's disk. A broker without tiered storage may
+/// refuse it.
+pub(crate) const EARLIEST_LOCAL: i64 = -4;
+
 /// Retry interval while a partition has no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -121,7 +125,7 @@ pub(crate) async fn require_offsets(
         None => Ok(found),
         Some(missing) => {
             let message = format!("the leader of {topic}/{missing} is unreachable");
-            let hint = format!("chronikctl raft status --group {topic}/{missing}");
+            let hint = format!("chronikctl raft status {topic}/{missing}");
             Err(Failure::new(Code::NoLeader, message).hint(hint))
         }
     }

@@ -126,7 +126,7 @@ fn read_disk(directory: &DescribeLogDirsResult) -> Disk {
     }
 }
 
-fn estimate_record_bytes(topic: &Topic) -> Reading<f64> {
+pub(super) fn estimate_record_bytes(topic: &Topic) -> Reading<f64> {
     let mut all_bytes = 0.0;
     let mut all_records = 0.0;
     for partition in &topic.partitions {

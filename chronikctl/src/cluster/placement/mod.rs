@@ -13,8 +13,6 @@ use chronik_admin::v1::{
 };
 use chronik_analysis::placement::DiskSpace;
 use kafka_protocol::messages::{BrokerId, ListPartitionReassignmentsRequest};
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use crate::cluster::Node;
 use crate::cluster::kafka::inflow;
@@ -22,7 +20,6 @@ use crate::exit::Failure;
 use crate::kafka::{Kafka, check};
 use crate::session::{Broker, Session};
 
-#[derive(Serialize, JsonSchema)]
 pub(crate) struct Reassignment {
     pub(crate) topic: String,
     pub(crate) partition: i32,

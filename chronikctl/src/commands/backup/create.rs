@@ -6,14 +6,22 @@ use chronik_admin::Code;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{BackupCreateRequest, BackupProgressRequest, BackupRun, Expect};
 
+use super::coverage;
 use crate::args::{Consent, duration};
 use crate::change::{self, Plan};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Progress, Report, Tone, bytes, plural};
+use crate::pattern::Pattern;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// Back up only these topics; * stands for any text
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = Pattern::parse)]
+    topics: Vec<Pattern>,
+    /// Leave out these topics; * stands for any text
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = Pattern::parse)]
+    exclude: Vec<Pattern>,
     /// Time after which the backup fails; the next one uses what was uploaded
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     within: Duration,
@@ -23,20 +31,38 @@ pub(crate) struct Args {
 
 pub(super) const RUNNING: &str = "running";
 const COMPLETE: &str = "complete";
+const PARTIAL: &str = "partial";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let dry_run = BackupCreateRequest {
         dry_run: true,
+        topics: list_texts(&args.topics),
+        exclude: list_texts(&args.exclude),
         ..BackupCreateRequest::default()
     };
     let planned = submit(session, &dry_run).await?;
     session.check_cluster(&planned.cluster_id)?;
 
+    // Version 0.1.0 ignores the patterns.
+    let has_patterns = !args.topics.is_empty() || !args.exclude.is_empty();
+    if has_patterns && planned.coverage.is_none() {
+        let message =
+            "this cluster backs up only all topics; upgrade it to use --topics and --exclude";
+        return Err(Failure::not_offered(message));
+    }
+
     let action = format!("create a backup at {}", planned.address);
     let mut plan = Plan::new(session, &planned.cluster_id, action);
     plan.status_command = "chronikctl backup status".to_owned();
     plan.change("the leaders upload the records that the bucket lacks");
+    if let Some(selection) = planned
+        .coverage
+        .as_ref()
+        .and_then(coverage::describe_selection)
+    {
+        plan.change(format!("the backup selects {selection}"));
+    }
     for id in &planned.expiring {
         plan.change(format!(
             "backup {id} is deleted afterwards, because of `backup.keep`"
@@ -49,13 +75,21 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             term: None,
         }),
         request_id: plan.request_id.clone(),
-        ..BackupCreateRequest::default()
+        dry_run: false,
+        ..dry_run
     };
     let act = async {
         let ended = Box::pin(follow(session, request, args.within)).await?;
         Ok(render(&ended))
     };
     change::execute(session, &args.consent, plan, act).await
+}
+
+fn list_texts(patterns: &[Pattern]) -> Vec<String> {
+    patterns
+        .iter()
+        .map(|pattern| pattern.text().to_owned())
+        .collect()
 }
 
 /// Starts the backup and waits for its end. A new metadata leader does not know it, and is asked to start it again.
@@ -134,9 +168,18 @@ pub(super) fn describe_progress(run: &BackupRun) -> String {
 
 fn render(run: &BackupRun) -> Report {
     let mut report = Report::of("BackupRun", &run.cluster_id, run);
-    if run.state == COMPLETE {
-        let line = format!("backup {} is complete at {}", run.backup_id(), run.address);
-        report.headlines.push((Tone::Good, line));
+    if run.state == COMPLETE || run.state == PARTIAL {
+        let id = run.backup_id();
+        report.verdict = coverage::judge(run.coverage.as_ref());
+        if run.state == COMPLETE {
+            let line = format!("backup {id} is complete at {}", run.address);
+            report.headlines.push((Tone::Good, line));
+        } else {
+            let line = format!("backup {id} is stored at {}, but not complete", run.address);
+            report.headlines.push((Tone::Warn, line));
+        }
+
+        coverage::add_footers(&mut report, id, run.coverage.as_ref());
         for problem in &run.problems {
             report.footers.push((Tone::Warn, problem.clone()));
         }

@@ -1,8 +1,9 @@
 //! `chronikctl backup list`: the backups that the bucket has.
 
 use chronik_admin::client::Client;
-use chronik_admin::v1::BackupListRequest;
+use chronik_admin::v1::{BackupAddress, BackupListRequest};
 
+use super::coverage;
 use crate::clock::rfc3339;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes};
@@ -24,6 +25,15 @@ const COLUMNS: [Column; 7] = [
     Column::number("size"),
 ];
 
+const ADDRESS_COLUMNS: [Column; 6] = [
+    Column::text("address"),
+    Column::text("cluster"),
+    Column::number("backups"),
+    Column::text("newest"),
+    Column::number("topics"),
+    Column::number("size"),
+];
+
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let call = |client: Client| async move {
         let request = BackupListRequest {
@@ -37,11 +47,23 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let mut report = Report::of("BackupList", &list.cluster_id, &list);
     report.rows = Rows::Field("backups");
+    if !list.found.is_empty() {
+        report.rows = Rows::Field("found");
+        let line = format!(
+            "there are backups at these addresses below {}",
+            list.address
+        );
+        report.headlines.push((Tone::Plain, line));
+        report.tables.push(tabulate_addresses(&list.found));
+        return Ok(report);
+    }
+
     let mut table = Table::new(&COLUMNS);
     for backup in &list.backups {
         if let Some(error) = &backup.error {
             report.footers.push((Tone::Bad, error.clone()));
         }
+        coverage::add_footers(&mut report, backup.backup_id, backup.coverage.as_ref());
 
         // Of a backup with a damaged root, only the id is known.
         if backup.error.is_some() && backup.created_ms == 0 {
@@ -79,10 +101,29 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .footers
             .push((Tone::Plain, format!("backup {id} is unfinished")));
     }
+
+    // Version 0.1.0 does not say what they hold.
     for address in &list.addresses {
         report
             .footers
             .push((Tone::Plain, format!("there are backups at {address}")));
     }
     Ok(report)
+}
+
+fn tabulate_addresses(addresses: &[BackupAddress]) -> Table {
+    let mut table = Table::new(&ADDRESS_COLUMNS);
+    for found in addresses {
+        let cluster = if found.own { "this" } else { "other" };
+        let newest = found.newest.as_ref();
+        table.row(vec![
+            Cell::toned(Tone::Plain, &found.address),
+            Cell::toned(Tone::Plain, cluster),
+            Cell::toned(Tone::Plain, found.backups),
+            Cell::maybe(newest.map(|backup| rfc3339(backup.created_ms))),
+            Cell::maybe(newest.map(|backup| backup.topics)),
+            Cell::maybe(newest.map(|backup| bytes(backup.bytes))),
+        ]);
+    }
+    table
 }

@@ -1,6 +1,7 @@
 //! `chronikctl backup`: restore points in the bucket.
 
 mod allow_deletions;
+mod coverage;
 mod create;
 mod delete;
 mod list;
@@ -19,9 +20,9 @@ use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Creates a restore point with everything that is committed now; exits 10 unless all of it is in the bucket
+    /// Creates a restore point with everything that is committed now; exits 10 if it fails, and 13 if it lacks unavailable partitions
     #[command(
-        after_help = "Examples:\n  chronikctl backup create\n  chronikctl backup create --yes --within 6h"
+        after_help = "Examples:\n  chronikctl backup create\n  chronikctl backup create --yes --within 6h\n  chronikctl backup create --topics 'shop.*' --exclude shop.scratch"
     )]
     Create(create::Args),
     /// Lists the backups of this cluster, or those at an address
@@ -34,7 +35,7 @@ pub(crate) enum Backup {
         after_help = "Examples:\n  chronikctl backup show\n  chronikctl backup show --backup 1795287340123"
     )]
     Show(show::Selection),
-    /// Reads and checks every byte of a backup; exits 10 if anything is missing or damaged
+    /// Reads and checks every byte of a backup; exits 10 if anything is missing or damaged, and 13 if it is partial
     #[command(
         after_help = "Examples:\n  chronikctl backup verify\n  chronikctl backup verify --backup 1795287340123"
     )]
@@ -44,7 +45,7 @@ pub(crate) enum Backup {
         after_help = "Examples:\n  chronikctl backup delete 1795287340123 --dry-run\n  chronikctl backup delete 1795287340123"
     )]
     Delete(delete::Args),
-    /// Shows what the loss of all disks would cost right now; exits 10 if the bucket has no backup
+    /// Shows what the loss of all disks would cost right now; exits 10 without a reliable backup, and 13 after a partial one
     #[command(
         after_help = "Examples:\n  chronikctl backup status\n  chronikctl backup status --all\n  chronikctl backup status -o json | jq '[.data.partitions[].missing_offsets] | add'"
     )]

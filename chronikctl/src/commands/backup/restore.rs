@@ -6,30 +6,31 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use chronik_admin::v1::{Expect, RestoreStartRequest, RestoreStatus, TopicRestoreStatus};
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, CheckCode, Code, Override};
 use tokio::time::{sleep, timeout};
 
-use super::restore_status::{self, COPYING, DOWNLOADING, PLANNED, RESTORED};
-use crate::args::{Consent, duration};
+use super::restore_status::{self, COPYING, DOWNLOADING, PLANNED, RESTORED, STUCK};
+use crate::args::{Consent, duration, override_flags};
 use crate::change::{self, Plan, Target, Value, propagation};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Progress, Report, Tone, bytes, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct Args {
     /// Where the backups are: URL/CLUSTERID/HISTORYID, as `backup create` and `backup list` print it
     address: String,
-    /// The backup to restore; by default the newest
+    /// The backup to restore; by default the newest with the topics
     #[arg(long, value_name = "ID")]
     backup: Option<u64>,
     /// Restore only this topic with its consumer offsets, beside the cluster's other topics; may be repeated
     #[arg(long, value_name = "TOPIC")]
     topic: Vec<String>,
-    /// Give the one topic another name
+    /// Give the one topic another name; such a copy gets no consumer offsets
     #[arg(long = "as", value_name = "NAME", requires = "topic")]
     new_name: Option<String>,
-    /// Give up the records of objects that are missing or damaged in the backup
+    /// Give up the records of objects that are missing or damaged in the backup, and of the partitions that it lacks
     #[arg(long)]
     skip_damaged: bool,
     /// Exit as soon as the restore has started
@@ -47,8 +48,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const START_TIMEOUT: Duration = Duration::from_secs(55);
 /// Maximum number of topics, and of notes, in the plan.
 const NAMED: usize = 20;
-/// A note that begins with this name is a failed check.
-const DISK_SPACE: &str = "DISK_SPACE";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut request = RestoreStartRequest {
@@ -72,7 +71,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     });
 
     let act = async {
-        let started = send_start(session, &request).await?;
+        // The second request names its backup, so only the plan has the warnings about that choice.
+        let mut started = send_start(session, &request).await?;
+        started.warnings.clone_from(&planned.warnings);
         if args.no_wait {
             let mut report = restore_status::render(&started);
             let line = "the restore has started; see `chronikctl backup restore-status`";
@@ -126,8 +127,13 @@ fn build_plan(session: &Session, args: &Args, planned: &RestoreStatus) -> Plan {
         } else {
             "go on restoring"
         };
+        let contents = if topic.topic == topic.source_topic {
+            "records, configs and consumer offsets"
+        } else {
+            "records and configs"
+        };
         plan.change(format!(
-            "{verb} topic {} with the records, configs and consumer offsets of {}: {}, {}",
+            "{verb} topic {} with the {contents} of {}: {}, {}",
             topic.topic,
             topic.source_topic,
             plural(topic.partitions, "partition"),
@@ -144,11 +150,11 @@ fn build_plan(session: &Session, args: &Args, planned: &RestoreStatus) -> Plan {
         plan.change(format!("and {} more topics", planned.topics.len() - NAMED));
     }
 
-    let mut differences = Vec::new();
+    let mut differences: Vec<&str> = planned.warnings.iter().map(String::as_str).collect();
     for note in &planned.notes {
-        match note.split_once(": ") {
-            Some((DISK_SPACE, message)) => plan.check(DISK_SPACE, false, message),
-            _ => differences.push(note.as_str()),
+        match CheckCode::DiskSpace.strip_from(note) {
+            Some(message) => plan.check(CheckCode::DiskSpace, false, message),
+            None => differences.push(note.as_str()),
         }
     }
     for difference in differences.iter().take(NAMED) {
@@ -212,7 +218,7 @@ async fn await_topics(
 fn is_settled(topic: &TopicRestoreStatus) -> bool {
     let is_stuck = topic.damaged_partitions > 0
         && topic.restored_partitions + topic.damaged_partitions == topic.partitions;
-    topic.phase == RESTORED || is_stuck
+    topic.phase == RESTORED || topic.phase == STUCK || is_stuck
 }
 
 fn describe_progress(status: &RestoreStatus) -> String {
@@ -250,7 +256,9 @@ fn render_result(started: &RestoreStatus, status: &RestoreStatus) -> Report {
         report.footers.push((Tone::Warn, describe_unchanged(topic)));
     }
 
-    let problem = if sum(status, |topic| topic.damaged_partitions) > 0 {
+    let problem = if status.topics.iter().any(|topic| topic.phase == STUCK) {
+        "the backup no longer exists; delete the topics that are stuck, and restore another backup"
+    } else if sum(status, |topic| topic.damaged_partitions) > 0 {
         "the backup is damaged; put its objects back, or delete the topic and restore another backup, or repeat this command with --skip-damaged"
     } else if status.topics.iter().any(|topic| topic.phase != RESTORED) {
         "the cluster goes on with the restore; repeat this command to wait for it"

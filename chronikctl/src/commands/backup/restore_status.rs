@@ -11,6 +11,10 @@ pub(super) const PLANNED: &str = "planned";
 pub(super) const COPYING: &str = "copying";
 pub(super) const DOWNLOADING: &str = "downloading";
 pub(super) const RESTORED: &str = "restored";
+pub(super) const STUCK: &str = "stuck";
+
+/// The JSON output has all of them.
+const MAX_WARNINGS: usize = 20;
 
 const COLUMNS: [Column; 7] = [
     Column::text("topic"),
@@ -35,6 +39,10 @@ pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
 pub(super) fn render(status: &RestoreStatus) -> Report {
     let mut report = Report::of("RestoreStatus", &status.cluster_id, status);
     report.rows = Rows::Field("topics");
+
+    for warning in status.warnings.iter().take(MAX_WARNINGS) {
+        report.footers.push((Tone::Warn, warning.clone()));
+    }
 
     let mut table = Table::new(&COLUMNS);
     for topic in &status.topics {

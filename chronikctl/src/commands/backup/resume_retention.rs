@@ -1,15 +1,19 @@
 //! `chronikctl backup resume-retention`: lets the retention of restored topics delete records.
 
+use chronik_admin::Override;
 use chronik_admin::v1::{Expect, ResumeRetentionRequest, ResumedTopic};
+use chronik_analysis::retention::{Cause, Effect, Extent};
 
 use super::restore_status;
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
+use crate::change::data_loss::{self, Affected};
 use crate::change::{self, Plan, propagation};
 use crate::exit::Failure;
 use crate::output::{Report, Tone, bytes, duration_ms, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::AcceptDataLoss]))]
 pub(crate) struct Args {
     /// A restored topic; may be repeated
     #[arg(long, value_name = "TOPIC", required_unless_present = "all")]
@@ -46,6 +50,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     for topic in &planned.topics {
         plan.change(describe_limits(topic));
     }
+    Box::pin(data_loss::check(
+        session,
+        &mut plan,
+        &[],
+        find_affected(&planned.topics),
+    ))
+    .await;
 
     request.dry_run = false;
     request.request_id.clone_from(&plan.request_id);
@@ -61,6 +72,27 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         propagation::await_catalog_version(session, resumed.catalog_version, report).await
     };
     change::execute(session, &args.consent, plan, act).await
+}
+
+fn find_affected(topics: &[ResumedTopic]) -> Affected {
+    let mut affected = Affected::new();
+    for topic in topics {
+        let extents = [
+            topic.retention_ms.map(Extent::OlderThanMs),
+            topic.retention_bytes.map(Extent::BeyondBytes),
+        ];
+        for extent in extents.into_iter().flatten() {
+            let effect = Effect {
+                cause: Cause::Retention,
+                extent,
+            };
+            affected
+                .entry(effect)
+                .or_default()
+                .push(topic.topic.clone());
+        }
+    }
+    affected
 }
 
 fn describe_limits(topic: &ResumedTopic) -> String {

@@ -3,6 +3,7 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::BackupShowRequest;
 
+use super::coverage;
 use crate::clock::rfc3339;
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, plural};
@@ -50,13 +51,19 @@ pub(super) async fn run(session: &Session, args: &Selection) -> Result<Report, F
             plural(backup.groups, "group")
         );
         report.headlines.push((Tone::Strong, line));
+        coverage::add_footers(&mut report, backup.backup_id, backup.coverage.as_ref());
     }
 
     let mut table = Table::new(&COLUMNS);
     for topic in &content.topics {
+        let all = topic.end_offsets.len();
+        let partitions = match topic.missing_partitions.len() {
+            0 => Cell::toned(Tone::Plain, all),
+            missing => Cell::toned(Tone::Warn, format!("{}/{all}", all.saturating_sub(missing))),
+        };
         table.row(vec![
             Cell::toned(Tone::Plain, &topic.name),
-            Cell::toned(Tone::Plain, topic.end_offsets.len()),
+            partitions,
             Cell::toned(Tone::Plain, topic.offsets),
             Cell::toned(Tone::Plain, topic.objects),
             Cell::toned(Tone::Plain, bytes(topic.bytes)),

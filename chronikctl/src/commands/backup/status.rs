@@ -3,7 +3,7 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::{BackupStatus, BackupStatusRequest, PartitionBackup};
 
-use super::create;
+use super::{coverage, create};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms, plural};
 use crate::session::Session;
@@ -46,9 +46,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     report.rows = Rows::Field("partitions");
     if status.newest.is_none() {
         report.verdict = Verdict::No;
+    } else {
+        report.verdict = coverage::judge(status.missed.as_ref());
     }
 
     report.headlines.push(describe_newest(&status));
+    if let Some(missed) = &status.missed {
+        let missing = coverage::describe_missing(missed);
+        let line = format!("PARTIAL: the latest backup has missed {missing}");
+        report.headlines.push((Tone::Warn, line));
+    }
     report.headlines.push(summarize_records(&status));
     if !table.is_empty() {
         report.tables.push(table);
@@ -103,10 +110,15 @@ fn describe_newest(status: &BackupStatus) -> (Tone, String) {
     };
 
     let age = duration_ms(status.now_ms.saturating_sub(newest.created_ms));
-    (
-        Tone::Strong,
-        format!("newest backup: {}, created {age} ago", newest.backup_id),
-    )
+    let mut line = format!("newest backup: {}, created {age} ago", newest.backup_id);
+    if let Some(selection) = newest
+        .coverage
+        .as_ref()
+        .and_then(coverage::describe_selection)
+    {
+        line = format!("{line}; it selects {selection}");
+    }
+    (Tone::Strong, line)
 }
 
 fn is_behind(partition: &PartitionBackup) -> bool {

@@ -6,6 +6,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{BackupVerification, BackupVerifyRequest, WhoAmIRequest};
 use chronik_admin::{AdminError, Code};
 
+use super::coverage;
 use super::show::Selection;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Progress, Report, Rows, Table, Tone, bytes, plural};
@@ -93,7 +94,9 @@ async fn verify_step(
 fn render(result: &BackupVerification) -> Report {
     let id = result.backup_id;
     let mut report = Report::of("BackupVerification", &result.cluster_id, result);
+    coverage::add_footers(&mut report, id, result.coverage.as_ref());
     if result.damage.is_empty() {
+        report.verdict = coverage::judge(result.coverage.as_ref());
         let objects = plural(result.checked_objects, "object");
         let line = format!(
             "backup {id} is intact: read {} in {objects}",

@@ -9,8 +9,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use super::archive;
 use crate::args::duration;
+use crate::cluster::admin::archive;
 use crate::cluster::admin::collect::{self, Collected, EXCLUDED};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes};
@@ -19,7 +19,7 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Output file; defaults to a timestamped name in the current directory
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "save", value_name = "FILE")]
     to: Option<PathBuf>,
     /// How far back to collect events and logged warnings; defaults to one day
     #[arg(long, value_name = "TIME", value_parser = duration)]
@@ -87,7 +87,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let contents: Vec<(String, Vec<u8>)> = std::iter::once(manifest).chain(available).collect();
     summary.bytes = archive::write(&path, &contents).map_err(|error| {
         let message = format!("cannot write {}: {error}", path.display());
-        Failure::new(Code::Internal, message).hint("chronikctl bundle create --to FILE")
+        Failure::new(Code::Internal, message).hint("chronikctl bundle create --save FILE")
     })?;
 
     let mut report = render(&view.cluster_id, &summary);
@@ -122,7 +122,7 @@ fn render(cluster_id: &str, summary: &BundleSummary) -> Report {
         .push((Tone::Good, format!("wrote {path} ({size})")));
 
     let excluded = format!("never included: {}", summary.excluded.join("; "));
-    let next = format!("chronikctl bundle analyze {path}");
+    let next = format!("chronikctl doctor {path}");
     report.footers = vec![(Tone::Plain, excluded), (Tone::Dim, next)];
     report.tables.push(table);
 

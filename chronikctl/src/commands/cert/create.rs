@@ -3,6 +3,7 @@
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{self, Path, PathBuf};
+use std::time::Duration;
 
 use chronik_admin::Code;
 use chronik_context::Access;
@@ -14,6 +15,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Directory;
+use crate::args::interval;
 use crate::clock;
 use crate::config::shell_words;
 use crate::exit::Failure;
@@ -24,9 +26,9 @@ pub(crate) struct CaArgs {
     /// Add a second CA to ca.crt, to replace the present one without an outage; name a new file with --ca-key
     #[arg(long, conflicts_with = "overwrite")]
     rotate: bool,
-    /// Days for which the CA is valid
-    #[arg(long, value_name = "DAYS", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..))]
-    days: u32,
+    /// How long the CA is valid
+    #[arg(long, value_name = "TIME", default_value = "3650d", value_parser = interval)]
+    expires_in: Duration,
     #[command(flatten)]
     files: Files,
 }
@@ -60,9 +62,9 @@ pub(crate) struct ClientArgs {
 
 #[derive(Debug, clap::Args)]
 struct Leaf {
-    /// Days for which the certificate is valid
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..))]
-    days: u32,
+    /// How long the certificate is valid
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = interval)]
+    expires_in: Duration,
     #[command(flatten)]
     files: Files,
 }
@@ -127,7 +129,7 @@ pub(super) fn create_ca(args: &CaArgs) -> Result<Report, Failure> {
         refuse_existing(&[&cert, key], hint)?;
     }
 
-    let (_, issued) = Authority::create(Validity::days(args.days)).map_err(invalid)?;
+    let (_, issued) = Authority::create(Validity::lasting(args.expires_in)).map_err(invalid)?;
     create_parent(key)?;
     create_parent(&cert)?;
     write_private(key, &issued.key).map_err(unwritten)?;
@@ -239,7 +241,7 @@ impl Leaf {
         let authority = Authority::load(&directory.ca(), ca_key).map_err(|error| {
             invalid(error).hint("check --certs-dir and --ca-key, or run chronikctl cert create-ca")
         })?;
-        let issued = sign(&authority, Validity::days(self.days)).map_err(invalid)?;
+        let issued = sign(&authority, Validity::lasting(self.expires_in)).map_err(invalid)?;
         issued.write(&cert, &key).map_err(unwritten)?;
         Ok((
             issued,

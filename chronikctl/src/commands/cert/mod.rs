@@ -29,7 +29,7 @@ pub(crate) enum Cert {
     CreateNode(create::NodeArgs),
     /// Creates a client certificate for the principal User:CN=NAME
     #[command(
-        after_help = "Examples:\n  chronikctl cert create-client admin\n  chronikctl cert create-client billing --days 90 --overwrite"
+        after_help = "Examples:\n  chronikctl cert create-client admin\n  chronikctl cert create-client billing --expires-in 90d --overwrite"
     )]
     CreateClient(create::ClientArgs),
     /// Lists the certificates of a directory; exits 10 if one has expired, lacks its CA or has the wrong key

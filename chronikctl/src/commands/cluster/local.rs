@@ -26,7 +26,7 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "NAME", default_value = LOCAL_CONTEXT)]
     pub(super) name: String,
     /// Directory for the cluster's data, instead of the user's data folder
-    #[arg(long, value_name = "DIR")]
+    #[arg(long = "data-dir", value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
 }
 
@@ -102,7 +102,7 @@ impl ClusterArgs {
             words.push(format!("--name {}", quoted(&self.name)));
         }
         if let Some(dir) = &self.dir {
-            words.push(format!("--dir {}", quoted(&dir.to_string_lossy())));
+            words.push(format!("--data-dir {}", quoted(&dir.to_string_lossy())));
         }
         words.join(" ")
     }

@@ -22,7 +22,12 @@ pub(crate) struct Args {
     #[arg(short, long)]
     follow: bool,
     /// Number of most recent lines to show per node
-    #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20)]
+    #[arg(
+        short = 'n',
+        long = "limit",
+        value_name = "COUNT",
+        default_value_t = 20
+    )]
     count: usize,
     #[command(flatten)]
     target: ClusterArgs,

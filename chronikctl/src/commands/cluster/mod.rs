@@ -16,20 +16,12 @@ use clap::Subcommand;
 use crate::commands::CommandOutput;
 use crate::exit::Failure;
 use crate::session::Session;
-use crate::views::health;
-use crate::views::status;
 
 pub(crate) use local::LocalCluster;
 pub(crate) use rolling_restart::RollingRestart;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// The same as `chronikctl status`
-    #[command(after_help = "Examples:\n  chronikctl cluster status")]
-    Status(status::Args),
-    /// The same as `chronikctl health`
-    #[command(after_help = "Examples:\n  chronikctl cluster health --wait=1m")]
-    Health(health::Args),
     /// Restarts all nodes one by one with your command, each once it is safe to stop
     #[command(
         after_help = "Examples:\n  chronikctl cluster rolling-restart --exec ./restart-node.sh --dry-run\n  chronikctl cluster rolling-restart --exec ./restart-node.sh --resume 2025-11-21T18:55:40Z"
@@ -62,8 +54,6 @@ pub(crate) enum Cluster {
 
 pub(crate) async fn run(session: &Session, cluster: &Cluster) -> Result<CommandOutput, Failure> {
     let report = match cluster {
-        Cluster::Status(args) => status::run(session, args).await,
-        Cluster::Health(args) => health::run(session, args).await,
         Cluster::RollingRestart(args) => Box::pin(rolling_restart::run(session, args)).await,
         Cluster::Up(args) => up::run(session, args).await,
         Cluster::Down(args) => down::run(session, args),

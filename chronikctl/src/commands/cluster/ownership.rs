@@ -52,7 +52,7 @@ fn describe_foreign(path: &Path) -> Failure {
         path.display()
     );
     Failure::new(Code::AlreadyExists, message)
-        .hint("move it away, or choose another directory with --dir")
+        .hint("move it away, or choose another directory with --data-dir")
 }
 
 /// Fails if a server runs on a data directory, for example one that was started by hand.

@@ -69,7 +69,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     change::execute(&own, &args.consent, plan, act).await
 }
 
-/// Deletes only what `cluster up` has created, because `--dir` may name a directory with other files.
+/// Deletes only what `cluster up` has created, because `--data-dir` may name a directory with other files.
 fn delete_files(cluster: &LocalCluster) -> Result<(), Failure> {
     for node in &cluster.nodes {
         if node.data().is_dir() {

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use chronik_admin::v1::{ClusterView, NodeRow};
-use chronik_admin::{Code, FindingCode};
+use chronik_admin::{CheckCode, Code, Override};
 use chronik_analysis::availability::ReplicaSet;
 use chronik_security::tls::names_refusal;
 use rustix::process::{
@@ -20,17 +20,18 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::args::{Checks, Consent, duration};
+use crate::args::{Consent, duration, override_flags};
 use crate::change::maintenance::mark_on_chronik;
 use crate::change::{self, Plan, propagation};
 use crate::clock;
 use crate::cluster::{self, Cluster, Part, Want, admin};
-use crate::diagnosis::restart::{self, RELOAD_FAILED};
+use crate::diagnosis::restart;
 use crate::exit::Failure;
 use crate::output::{Progress, Report, Tone, note, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::ForceUnsafe]))]
 pub(crate) struct Args {
     /// Shell command that restarts one node; it gets $NODE_ID and $NODE_HOST
     #[arg(long, value_name = "CMD")]
@@ -164,7 +165,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let message = unreachable.map_or("all nodes are reachable".to_owned(), |row| {
         format!("node {} is unreachable", row.node_id)
     });
-    plan.check("NODE_UNREACHABLE", is_allowed, message);
+    plan.check(CheckCode::NodeUnreachable, is_allowed, message);
     let left_marked = args.resume.and_then(|resume| resume.marked);
     let mut marked = view.nodes.iter().filter(|row| row.maintenance_ms.is_some());
     if let Some(row) = marked.find(|row| Some(row.node_id) != left_marked) {
@@ -172,30 +173,21 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             "node {} is in maintenance, and counts as stopped",
             row.node_id
         );
-        plan.check("MAINTENANCE", false, message);
+        plan.check(CheckCode::Maintenance, false, message);
     }
 
     let cluster = load_positions(session).await?;
     let mut refused = admin::fetch_refused_files(session).await?;
     for row in &pending {
         if let Some(message) = refused.remove(&row.node_id) {
-            plan.check(RELOAD_FAILED, false, message);
+            plan.check(CheckCode::ReloadFailed, false, message);
         }
         // Waiting resolves the other risks.
         let lasting =
             restart::find_reasons_not_to_stop(&cluster, row.node_id, ReplicaSet::needs_every_voter);
         if let Some(reason) = lasting.first() {
-            let check = reason.check;
-            let message = format!("node {}: {}", row.node_id, reason.message);
-            if !args.consent.force_unsafe {
-                let hint = if check == FindingCode::UnderMinIsr.name() {
-                    "lower min.insync.replicas, or accept the unavailability with --force-unsafe"
-                } else {
-                    "use three nodes and `chronikctl topic set-replication-factor`, or accept the unavailability with --force-unsafe"
-                };
-                return Err(Failure::new(Code::Blocked, format!("{check}: {message}")).hint(hint));
-            }
-            plan.check(check, false, message);
+            let message = format!("node {}: {}: {}", row.node_id, reason.check, reason.message);
+            plan.check(CheckCode::Downtime, false, message);
         }
         plan.change(format!("restart node {} on {}", row.node_id, host_of(row)));
     }
@@ -375,11 +367,12 @@ async fn why_not_safe(
     catalog_version: Option<u64>,
 ) -> Result<Option<String>, Failure> {
     // The files may have changed since the plan.
-    if args.consent.checks != Checks::Warn
+    if !args.consent.overrides(CheckCode::ReloadFailed)
         && let Some(message) = admin::fetch_refused_files(session).await?.remove(&id)
     {
         return Ok(Some(format!(
-            "not safe to stop: {RELOAD_FAILED}: {message}"
+            "not safe to stop: {}: {message}",
+            CheckCode::ReloadFailed
         )));
     }
 
@@ -394,7 +387,8 @@ async fn why_not_safe(
         ));
     }
 
-    let is_selected = |set: &ReplicaSet| !(args.consent.force_unsafe && set.needs_every_voter());
+    let accepts_downtime = args.consent.overrides(CheckCode::Downtime);
+    let is_selected = |set: &ReplicaSet| !(accepts_downtime && set.needs_every_voter());
     let reasons = restart::find_reasons_not_to_stop(&cluster, id, is_selected);
     let reason = reasons.first();
     Ok(reason.map(|reason| format!("not safe to stop: {}: {}", reason.check, reason.message)))

@@ -381,7 +381,7 @@ fn is_free(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_ok()
 }
 
-/// Refuses to start the cluster in `--dir` under a second name, because it would take over the context of that name.
+/// Refuses to start the cluster in `--data-dir` under a second name, because it would take over the context of that name.
 fn check_name(target: &ClusterArgs, known: &LocalCluster) -> Result<(), Failure> {
     if target.dir.is_none() || target.name == known.name {
         return Ok(());

@@ -1,9 +1,9 @@
 //! `chronikctl config set`: changes a topic's settings, the cluster's defaults for them, or those of a running node.
 
-use chronik_admin::Code;
+use chronik_admin::{Code, Override};
 
 use super::ResourceArgs;
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::configs::{self, Changes, setting};
 use crate::change::log_level;
 use crate::cluster::configs::Resource;
@@ -12,6 +12,7 @@ use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::AcceptDataLoss]))]
 pub(crate) struct Args {
     #[command(flatten)]
     resource: ResourceArgs,

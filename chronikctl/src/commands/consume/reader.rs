@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::Args;
 use super::render::Renderer;
-use super::resend::Chosen;
+use super::resend::{Chosen, measure_payload};
 use super::selection::Selection;
 use crate::cluster::kafka::lookup::{
     EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, replica_offsets, require_offsets,
@@ -23,6 +23,8 @@ use crate::records::{Fetch, Fetched, Isolation, LogPosition, ResolvedOffset};
 const FETCH_BYTES: i32 = 1 << 20;
 /// Decoded records can be far larger than their batch, so their output is written in pieces.
 const OUTPUT_BYTES: usize = 1 << 20;
+/// Small batches are joined until their records take this much memory, and are then filtered and printed together.
+const JOINED_BYTES: usize = 1 << 20;
 /// Maximum fetch wait when only one broker is polled.
 const WAIT: Duration = Duration::from_millis(500);
 /// Maximum fetch wait when other brokers are polled after this one.
@@ -210,7 +212,8 @@ impl<'a> Reader<'a> {
                 Some(group) => format!(
                     "chronikctl group seek {group} --topic {topic} --partition {partition} --to end"
                 ),
-                None => "use --last COUNT or --from end, or choose partitions with -p".to_owned(),
+                None => "use --last COUNT or --from end, or choose partitions with --partition"
+                    .to_owned(),
             }));
         }
 
@@ -378,13 +381,11 @@ impl<'a> Reader<'a> {
         open.map(|(partition, _)| *partition).collect()
     }
 
-    /// Prints a partition's fetched records one batch at a time: a whole fetch can decompress to gigabytes.
+    /// Prints a partition's fetched records a few batches at a time: a whole fetch can decompress to gigabytes.
     fn print_records(&mut self, data: Fetched) -> Result<(), Failure> {
         let partition = data.partition;
         let what = format!("{}/{partition}", self.args.topic);
         check(data.error_code, &what, None)?;
-        let invalid =
-            |error: RecordsError| Failure::new(Code::Internal, format!("{what}: {error}"));
         if self.args.stale {
             self.stop_at_high_watermark(partition, data.high_watermark);
         }
@@ -394,20 +395,43 @@ impl<'a> Reader<'a> {
 
         let mut aborted = data.aborted;
         let batches = data.batches;
+        let mut joined = Vec::new();
+        let mut joined_bytes = 0;
+        let mut next = self.next[&partition];
         for batch in complete_batches(&batches) {
+            let decoded = batch
+                .map_err(RecordsError::from)
+                .and_then(|(header, batch)| {
+                    let (mut records, end) = decode_records(batches.slice_ref(batch), next)?;
+                    if aborted.is_aborted(&header, batch) {
+                        records.clear();
+                    }
+                    Ok((records, end))
+                });
+            let (records, end) = match decoded {
+                Ok(decoded) => decoded,
+                Err(error) => {
+                    self.print_joined(partition, joined, next)?;
+                    if self.is_satisfied() {
+                        return Ok(());
+                    }
+                    return Err(Failure::new(Code::Internal, format!("{what}: {error}")));
+                }
+            };
+
+            next = end;
+            joined_bytes += records.iter().map(estimate_memory).sum::<usize>();
+            joined.extend(records);
+            if joined_bytes >= JOINED_BYTES {
+                self.print_joined(partition, std::mem::take(&mut joined), next)?;
+                joined_bytes = 0;
+            }
             if self.is_satisfied() {
-                break;
+                return Ok(());
             }
-            let (header, batch) = batch.map_err(RecordsError::from).map_err(invalid)?;
-            let (mut records, next) =
-                decode_records(batches.slice_ref(batch), self.next[&partition]).map_err(invalid)?;
-            if aborted.is_aborted(&header, batch) {
-                records.clear();
-            }
-            self.print_batch(partition, &records, next)?;
         }
 
-        Ok(())
+        self.print_joined(partition, joined, next)
     }
 
     /// For a stale read, Apache Kafka lists the end of the replica's log, but serves only what is committed.
@@ -442,31 +466,36 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Advances the position towards `next`, the end of the batch, only over the records that were written.
-    fn print_batch(
+    /// Advances the position towards `next`, the end of the last batch, only over the records that were written.
+    fn print_joined(
         &mut self,
         partition: i32,
-        records: &[FetchedRecord],
+        mut records: Vec<FetchedRecord>,
         next: i64,
     ) -> Result<(), Failure> {
+        if next <= self.next[&partition] {
+            return Ok(());
+        }
+
         let topic = &self.args.topic;
         let end = self.ends.get(&partition).copied().unwrap_or(i64::MAX);
+        records.retain(|record| record.offset < end);
+        if let Some(listed) = &self.args.records {
+            records.retain(|record| listed.contains(partition, record.offset));
+        }
+        let mut judgements = self.selection.judge_ahead(partition, &records)?.into_iter();
+
         let mut next = next.min(end);
         let mut output = Vec::new();
         let mut outcome = Ok(());
-        for record in records.iter().filter(|record| record.offset < end) {
+        for record in &records {
             if self.is_satisfied() {
                 next = record.offset;
                 break;
             }
-            if let Some(listed) = &self.args.records
-                && !listed.contains(partition, record.offset)
-            {
-                continue;
-            }
 
             self.scanned += 1;
-            let decoded = match self.selection.select(partition, record) {
+            let decoded = match self.selection.select(partition, record, judgements.next()) {
                 Ok(Some(decoded)) => decoded,
                 Ok(None) => continue,
                 Err(failure) => {
@@ -519,4 +548,10 @@ impl<'a> Reader<'a> {
             Verdict::Yes
         }
     }
+}
+
+/// An empty record or header takes memory too, and a compressed batch can hold millions.
+fn estimate_memory(record: &FetchedRecord) -> usize {
+    let entries = 1 + record.headers.len();
+    entries * size_of::<FetchedRecord>() + measure_payload(record)
 }

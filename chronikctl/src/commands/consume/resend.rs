@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use chronik_admin::Code;
+use chronik_admin::{CheckCode, Code};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -61,12 +61,7 @@ pub(crate) struct Resent {
 impl Chosen {
     /// Returns whether there is room for another record.
     pub(super) fn add(&mut self, partition: i32, record: &FetchedRecord) -> bool {
-        let mut size = record.key.as_deref().map_or(0, <[u8]>::len);
-        size += record.value.as_deref().map_or(0, <[u8]>::len);
-        for (name, value) in &record.headers {
-            size += name.len() + value.as_deref().map_or(0, <[u8]>::len);
-        }
-
+        let size = measure_payload(record);
         self.offsets
             .push(partition, record.offset..record.offset + 1);
         self.records += 1;
@@ -76,6 +71,16 @@ impl Chosen {
         self.tombstones += u64::from(record.value.is_none());
         self.offsets.range_count() < MAX_RANGES
     }
+}
+
+/// The bytes of a record's key, value and headers.
+pub(super) fn measure_payload(record: &FetchedRecord) -> usize {
+    let mut size = record.key.as_deref().map_or(0, <[u8]>::len);
+    size += record.value.as_deref().map_or(0, <[u8]>::len);
+    for (name, value) in &record.headers {
+        size += name.len() + value.as_deref().map_or(0, <[u8]>::len);
+    }
+    size
 }
 
 pub(super) async fn run(session: &Session, args: &Args, target: &str) -> Result<Report, Failure> {
@@ -188,7 +193,7 @@ async fn choose_records(
             "nothing was sent: the selection has more than {MAX_RANGES} separate runs of records"
         );
         return Err(Failure::new(Code::Blocked, message)
-            .hint("resend it in parts, with -p or with --from and --until"));
+            .hint("resend it in parts, with --partition or with --from and --until"));
     }
     Ok(chosen)
 }
@@ -250,12 +255,12 @@ fn build_plan(
     plan.handles_signals = true;
 
     if chosen.is_incomplete {
-        plan.check("INCOMPLETE", false, format!("some records of {source} could not be read or decoded, so the selection may lack matches"));
+        plan.check(CheckCode::Incomplete, false, format!("some records of {source} could not be read or decoded, so the selection may lack matches"));
     }
     if destination.is_compacted && chosen.without_key > 0 {
         let keyless = plural(chosen.without_key, "record");
         plan.check(
-            "KEY_MISSING",
+            CheckCode::KeyMissing,
             false,
             format!("{target} is compacted, and would reject {keyless} without a key"),
         );
@@ -267,7 +272,7 @@ fn build_plan(
             "a record has {}, and {target} takes its copy only if it compresses to max.message.bytes={limit}",
             bytes(chosen.largest_bytes as u64)
         );
-        plan.check("RECORD_TOO_LARGE", false, message);
+        plan.check(CheckCode::RecordTooLarge, false, message);
     }
 
     plan.change(format!(

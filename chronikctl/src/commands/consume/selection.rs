@@ -46,12 +46,45 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// Returns the decoded record if it passes the filters.
+    /// Applies `--where` to many records at once, because waiting for the filter's process takes longer than judging a
+    /// record. The result may cover only the first records, or none.
+    pub(super) fn judge_ahead(
+        &mut self,
+        partition: i32,
+        records: &[FetchedRecord],
+    ) -> Result<Vec<Judgement>, Failure> {
+        let (Some(condition), Some(decoder)) = (&mut self.condition, &mut self.decoder) else {
+            return Ok(Vec::new());
+        };
+        // A search for a key decodes only the values of that key.
+        if self.args.key.is_some() {
+            return Ok(Vec::new());
+        }
+
+        for record in records {
+            let raw = RawRecord::from(record);
+            // `select` reports a failure of the registry, after the records before this one have been printed.
+            let Ok(decoded) = decoder.decode(&raw) else {
+                break;
+            };
+            condition.submit(partition, &raw, &decoded);
+        }
+        let judgements = condition.collect();
+        self.advise();
+        judgements
+    }
+
+    /// Returns the decoded record if it passes the filters. `judgement` is the one from [`Selection::judge_ahead`].
     pub(super) fn select<'r>(
         &mut self,
         partition: i32,
         record: &'r FetchedRecord,
+        judgement: Option<Judgement>,
     ) -> Result<Option<Decoded<'r>>, Failure> {
+        if judgement == Some(Judgement::No) {
+            return Ok(None);
+        }
+
         let raw = RawRecord::from(record);
         let Some(decoder) = &mut self.decoder else {
             return Ok(Some(Decoded::raw(&raw)));
@@ -84,10 +117,14 @@ impl<'a> Selection<'a> {
         }
 
         if let Some(condition) = &mut self.condition {
-            match condition.judge(partition, &raw, &decoded)? {
+            let judgement = match judgement {
+                Some(judgement) => judgement,
+                None => condition.judge(partition, &raw, &decoded)?,
+            };
+            match judgement {
                 Judgement::Yes => {}
                 Judgement::No => return Ok(None),
-                Judgement::Error(error) => {
+                Judgement::Error(error) | Judgement::Exceeded(error) => {
                     self.skip(
                         partition,
                         record,
@@ -118,7 +155,7 @@ impl<'a> Selection<'a> {
         if self.skipped > 0 {
             let records = plural(self.skipped, "record");
             note(&format!(
-                "warning: the search skipped {records} that it could not read; --where 'try (CONDITION)' ignores such records"
+                "warning: the search skipped {records} that it could not read; --where 'try (CONDITION)' ignores records of another shape"
             ));
         }
     }

@@ -1,4 +1,4 @@
-//! `chronikctl consume --from-node N --stale`: which partitions one node can serve, and where its replicas end.
+//! `chronikctl consume --node N --stale`: which partitions one node can serve, and where its replicas end.
 
 use chronik_admin::Code;
 

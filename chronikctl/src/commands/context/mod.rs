@@ -23,7 +23,7 @@ pub(crate) enum Context {
     List,
     /// Shows the context that commands would use now, or the named one
     #[command(
-        after_help = "Examples:\n  chronikctl context show\n  chronikctl context show production -o json\n  chronikctl context show --explain"
+        after_help = "Examples:\n  chronikctl context show\n  chronikctl context show production -o json\n  chronikctl context show --explain\n  chronikctl context show --columns prompt --no-headers    # one word for a shell prompt"
     )]
     Show {
         /// Name of the context
@@ -55,11 +55,6 @@ pub(crate) enum Context {
         after_help = "Examples:\n  chronikctl context validate\n  chronikctl context validate -c production"
     )]
     Validate,
-    /// Prints one word for a shell prompt: the context, marked if it is protected or read-only
-    #[command(
-        after_help = "Examples:\n  chronikctl context prompt\n  PS1='$(chronikctl context prompt) $ '"
-    )]
-    Prompt,
 }
 
 #[derive(Debug, clap::Args)]
@@ -107,13 +102,14 @@ pub(crate) struct ContextList {
     contexts: Vec<NamedContext>,
 }
 
-const COLUMNS: [Column; 6] = [
+const COLUMNS: [Column; 7] = [
     Column::text("context"),
     Column::text("admin"),
     Column::text("kafka"),
     Column::text("cluster"),
     Column::text("protection"),
     Column::text("login"),
+    Column::text("prompt").wide(),
 ];
 
 pub(crate) async fn run(session: &Session, command: &Context) -> Result<Report, Failure> {
@@ -125,7 +121,6 @@ pub(crate) async fn run(session: &Session, command: &Context) -> Result<Report, 
         Context::Use { name } => use_context(session, name),
         Context::Delete { name } => delete_context(session, name),
         Context::Validate => Ok(validate::run(session).await),
-        Context::Prompt => Ok(prompt(session)),
     }
 }
 
@@ -150,6 +145,7 @@ fn list(session: &Session) -> Result<Report, Failure> {
     Ok(report)
 }
 
+/// Makes no network request: a shell may run this before every prompt.
 fn show(session: &Session, name: Option<&str>) -> Result<Report, Failure> {
     let known = ContextFile::read(&session.settings.paths.contexts)?;
     let context = match name {
@@ -207,21 +203,6 @@ fn show_sources(session: &Session) -> Result<Report, Failure> {
 
 fn some(text: &str) -> Cell {
     Cell::maybe(Some(text).filter(|text| !text.is_empty()))
-}
-
-/// Makes no network request: a shell runs this before every prompt.
-fn prompt(session: &Session) -> Report {
-    let context = &session.settings.context;
-    let (tone, protection) = match (context.read_only, context.protect) {
-        (true, _) => (Tone::Warn, "(ro)"),
-        (false, true) => (Tone::Warn, "!"),
-        (false, false) => (Tone::Plain, ""),
-    };
-    let mut report = described(context.clone(), &ContextFile::default());
-    report.tables.clear();
-    report.footers.clear();
-    report.headlines = vec![(tone, format!("{}{protection}", context.name))];
-    report
 }
 
 fn add_context(session: &Session, add: &Add) -> Result<Report, Failure> {
@@ -344,6 +325,11 @@ fn row(named: &NamedContext) -> Vec<Cell> {
         (true, false) => Cell::toned(Tone::Warn, "PROTECTED"),
         (false, false) => Cell::none(),
     };
+    let prompt = match (context.protect, context.read_only) {
+        (_, true) => Cell::toned(Tone::Warn, format!("{}(ro)", named.name)),
+        (true, false) => Cell::toned(Tone::Warn, format!("{}!", named.name)),
+        (false, false) => Cell::from(&named.name),
+    };
 
     vec![
         name,
@@ -352,6 +338,7 @@ fn row(named: &NamedContext) -> Vec<Cell> {
         Cell::maybe(context.cluster_id.as_ref()),
         protection,
         some(&describe_login(&context.access)),
+        prompt,
     ]
 }
 

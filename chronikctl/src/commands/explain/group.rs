@@ -1,37 +1,43 @@
 //! `chronikctl explain group`: the lag engine's verdict on a consumer group, with its evidence.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use chronik_admin::lag::Status;
+use chronik_admin::lag::{SHARE, Status};
 use chronik_admin::v1::Group;
-use chronik_admin::{Code, FindingCode};
-use tokio::time::sleep;
+use chronik_admin::{Code, FindingCode, Severity};
 
 use super::{Explanation, render};
-use crate::cluster::{Poller, groups};
+use crate::cluster::{Cluster, Poller, groups};
 use crate::diagnosis::{self, Finding};
-use crate::exit::Failure;
-use crate::output::{Progress, Report, duration_ms, escape, operand, plural};
+use crate::exit::{Failure, Verdict};
+use crate::output::{Report, Tone, duration_ms, operand, plural};
 use crate::session::Session;
-use crate::views::groups::lag_text;
+use crate::views::groups::{lag_text, tone_of};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The consumer group
     group: String,
-    /// Watch for this long, unless a problem shows earlier; 0s answers at once. By default Chronik answers at once, and another broker is watched until the verdict is sure
+    /// Watch for this long, unless a problem or a warning shows earlier; 0s answers at once. By default Chronik answers at once, and another broker is watched until the verdict is sure
     #[arg(long = "for", value_name = "TIME", value_parser = crate::args::duration)]
     duration: Option<Duration>,
 }
 
 /// Enough for four commits of a group that commits once a minute.
 const MAX_WATCH: Duration = Duration::from_secs(240);
-/// A group without a commit is watched for this long if no record arrives.
-const MAX_IDLE_WATCH_MS: u64 = 15_000;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut want = groups::want(Some(&args.group));
+    want.visible_groups = vec![args.group.clone()];
     let mut poller = Poller::new(session);
-    Box::pin(watch_group(&mut poller, args)).await?;
+
+    // A coordinator that cannot be reached at first is an error, and not a reason to wait.
+    groups::require_group(poller.poll(&want).await?, &args.group)?;
+    let limit = args.duration.unwrap_or(MAX_WATCH);
+    Box::pin(groups::watch(&mut poller, &want, limit, |cluster| {
+        find_open_question(cluster, args)
+    }))
+    .await?;
 
     let cluster = poller.cluster();
     let group = groups::require_group(cluster, &args.group)?;
@@ -43,7 +49,23 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .map(|finding| point_to_stalled_record(group, finding))
             .collect(),
     };
-    Ok(render(&cluster.id, explanation))
+    let is_critical = explanation
+        .causes
+        .iter()
+        .any(|cause| cause.severity() == Severity::Critical);
+
+    let mut report = render(&cluster.id, explanation);
+    if is_critical || group.status().needs_attention() {
+        report.verdict = Verdict::No;
+    }
+    if !is_critical {
+        for (tone, _) in &mut report.footers {
+            if *tone == Tone::Bad {
+                *tone = tone_of(group.status());
+            }
+        }
+    }
+    Ok(report)
 }
 
 /// Adds the commands that show and skip the record at which a group is stalled.
@@ -51,7 +73,10 @@ fn point_to_stalled_record(group: &Group, finding: Finding) -> Finding {
     let Some(verdict) = &group.verdict else {
         return finding;
     };
-    if finding.kind() != FindingCode::ConsumerStalled || verdict.blames_transaction {
+    if finding.kind() != FindingCode::ConsumerStalled
+        || verdict.blames_transaction
+        || group.protocol_type == SHARE
+    {
         return finding;
     }
     let stalled = group
@@ -81,58 +106,29 @@ fn point_to_stalled_record(group: &Group, finding: Finding) -> Finding {
         .next(show)
 }
 
-async fn watch_group(poller: &mut Poller<'_>, args: &Args) -> Result<(), Failure> {
-    let mut want = groups::want(Some(&args.group));
-    want.visible_groups = vec![args.group.clone()];
-    let limit = args.duration.unwrap_or(MAX_WATCH);
-    let started = Instant::now();
-    let mut progress = Progress::new();
-
-    groups::require_group(poller.poll(&want).await?, &args.group)?;
-    loop {
-        let cluster = poller.cluster();
-        let message = match groups::require_group(cluster, &args.group) {
-            Ok(group) => {
-                let verdict = group.verdict.clone().unwrap_or_default();
-                let has_answer =
-                    args.duration.is_none() && (cluster.admin.is_some() || is_settled(group));
-                if has_answer || verdict.is_problem {
-                    return Ok(());
-                }
-                verdict.message
-            }
-            // The group may be moving to another coordinator.
-            Err(failure) if failure.error.code == Code::Unreachable => failure.error.message,
-            Err(failure) => return Err(failure),
-        };
-
-        let left = limit.saturating_sub(started.elapsed());
-        if left.is_zero() {
-            return Ok(());
+/// Says what further samples would decide, if anything.
+fn find_open_question(cluster: &Cluster, args: &Args) -> Option<String> {
+    let group = match groups::require_group(cluster, &args.group) {
+        Ok(group) => group,
+        // The group may be moving to another coordinator.
+        Err(failure) if failure.error.code == Code::Unreachable => {
+            return Some(failure.error.message);
         }
-        progress.show(&format!(
-            "watching for up to {}s more (--for 0s answers at once): {}",
-            left.as_secs(),
-            escape(&message, &[])
-        ));
-        sleep(poller.pause().min(left)).await;
-        poller.poll(&want).await?;
-    }
-}
-
-/// Whether further samples are unlikely to change the verdict.
-fn is_settled(group: &Group) -> bool {
-    let Some(verdict) = &group.verdict else {
-        return true;
+        Err(_) => return None,
     };
-    match verdict.status() {
-        Status::Watching if group.offsets.is_empty() => group.members.is_empty(),
-        Status::Watching => group.offsets.iter().any(|offset| offset.end.is_none()),
-        Status::NoCommits => {
-            verdict.produced_per_second == Some(0.0) && verdict.observed_ms >= MAX_IDLE_WATCH_MS
-        }
-        _ => true,
+
+    let status = group.status();
+    let has_answer = if args.duration.is_some() {
+        // A job that runs periodically is stopped between its runs.
+        status.needs_attention() && status != Status::Stopped
+    } else {
+        let lacks_leader = group.offsets.iter().any(|offset| offset.end.is_none());
+        cluster.admin.is_some() || status != Status::Watching || lacks_leader
+    };
+    if has_answer {
+        return None;
     }
+    Some(group.verdict.as_ref()?.message.clone())
 }
 
 fn describe_state(group: &Group) -> String {

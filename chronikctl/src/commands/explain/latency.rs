@@ -18,10 +18,10 @@ use crate::session::{Broker, Session};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Only the requests that this node serves
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "NODE")]
     node: Option<u64>,
     /// How far to look back, up to 1h; one minute by default
-    #[arg(long, value_name = "TIME", value_parser = args::duration)]
+    #[arg(long = "since", value_name = "TIME", value_parser = args::duration)]
     over: Option<Duration>,
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let span = args.over.unwrap_or(latency::RECENT);
     if span > MAX_SPAN {
         return Err(Failure::usage("a node keeps its latencies for one hour")
-            .hint("use --over 1h, or the metric chronik_produce_latency_seconds"));
+            .hint("use --since 1h, or the metric chronik_produce_latency_seconds"));
     }
     if session.broker().await? == Broker::Kafka {
         let message = "this command needs Chronik, because the Kafka protocol does not tell a broker's latencies";
@@ -129,7 +129,7 @@ fn render(cluster_id: &str, latency: &Latency) -> Report {
             describe_produce(produce)
         )
     } else {
-        "no produce request was measured; --over 1h looks further back".to_owned()
+        "no produce request was measured; --since 1h looks further back".to_owned()
     };
     report.headlines.push((Tone::Strong, headline));
 

@@ -4,7 +4,6 @@
 mod group;
 mod latency;
 mod node;
-mod operation;
 mod partition;
 
 use clap::Subcommand;
@@ -31,13 +30,10 @@ pub(crate) enum Explain {
     /// Why a consumer group is not making progress
     #[command(after_help = "Examples:\n  chronikctl explain group billing")]
     Group(group::Args),
-    /// Why the reassignments of an operation have not completed
-    #[command(after_help = "Examples:\n  chronikctl explain operation 4711")]
-    Operation(operation::Args),
     /// Why producing is slow: the slowest node, and whether it waits for its disk, followers, a CPU or a quota
     #[command(
         alias = "slow",
-        after_help = "Examples:\n  chronikctl explain latency\n  chronikctl explain latency --node 2 --over 15m -o wide"
+        after_help = "Examples:\n  chronikctl explain latency\n  chronikctl explain latency --node 2 --since 15m -o wide"
     )]
     Latency(latency::Args),
 }
@@ -58,7 +54,6 @@ pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Report, 
         Explain::Latency(args) => latency::run(session, args).await,
         Explain::Node(args) => node::run(session, args).await,
         Explain::Group(args) => group::run(session, args).await,
-        Explain::Operation(args) => operation::run(session, args).await,
     }
 }
 

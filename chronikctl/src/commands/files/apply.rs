@@ -3,8 +3,10 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use chronik_admin::{CheckCode, Override};
+
 use super::compare::{Comparison, read_file};
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::batch::Batch;
 use crate::change::deletion::check_hash;
 use crate::change::{Change, Target, Value};
@@ -40,9 +42,9 @@ An entry is owned whole: a setting, operation or limit that it lacks is removed.
     limits = { consumer_byte_rate = "10MiB/s" }"#;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::AcceptDataLoss]))]
 pub(crate) struct Args {
     /// The file, as `export` writes it, or - for standard input
-    #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
     /// Also delete what the file's match covers and the file does not list; requires the hash that --dry-run prints
     #[arg(long)]
@@ -58,7 +60,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let wanted = read_file(&args.file, args.prune)?;
     let file = args.file.display().to_string();
     let mut batch = Batch::begin(session, &format!("apply {file}")).await?;
-    batch.plan.status_command = format!("chronikctl diff -f {}", quoted(&file));
+    batch.plan.status_command = format!("chronikctl diff {}", quoted(&file));
     let comparison = Box::pin(Comparison::with_cluster(
         session,
         batch.kafka()?,
@@ -67,13 +69,11 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     ))
     .await?;
 
-    for conflict in &comparison.conflicts {
-        batch.plan.check(&conflict.code, false, &conflict.message);
-    }
+    batch.plan.checks.extend_from_slice(&comparison.conflicts);
     for write in &comparison.writes {
         if let Some(cause) = why_without_effect(write) {
             batch.plan.check(
-                "NO_EFFECT",
+                CheckCode::NoEffect,
                 false,
                 format!("{}: {cause}", write.describe_in_full()),
             );

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use chronik_admin::CheckCode;
 use chronik_admin::v1::{Acl, AclFilter, Quota};
 
 use super::format::{ClusterFile, entry_key};
 use super::state::{State, list_matching_topics, why_unmanaged};
-use crate::change::{Change, Target, Value, document};
+use crate::change::{Change, Check, Target, Value, document};
 use crate::cluster::access::kafka::spell_host;
 use crate::cluster::access::{self, acl_fields, entity_key, sort_acls};
 use crate::cluster::configs::Resource;
@@ -25,7 +26,7 @@ pub(super) struct Comparison {
     /// The deletions of what matches the file's pattern and has no entry.
     pub(super) prunes: Vec<Change>,
     /// The differences that `apply` cannot remove.
-    pub(super) conflicts: Vec<Warning>,
+    pub(super) conflicts: Vec<Check>,
     pub(super) warnings: Vec<Warning>,
 }
 
@@ -155,7 +156,8 @@ impl Comparison {
                 "topic {name} has {} partitions and the file says {}; partitions cannot be removed, so correct the file",
                 now.partitions, wanted.partitions
             );
-            self.conflicts.push(warning("FEWER_PARTITIONS", message));
+            self.conflicts
+                .push(Check::new(CheckCode::FewerPartitions, false, message));
         }
 
         match (wanted.replicas, now.replicas) {
@@ -170,7 +172,8 @@ impl Comparison {
                 let message = format!(
                     "topic {name} has the replication factor {present} and the file says {factor}; changing it takes a rebalance: chronikctl topic set-replication-factor {name} --replicas {factor}"
                 );
-                self.conflicts.push(warning("REPLICATION_FACTOR", message));
+                self.conflicts
+                    .push(Check::new(CheckCode::ReplicationFactor, false, message));
             }
             _ => {}
         }
@@ -189,7 +192,8 @@ impl Comparison {
                 if after.is_some() {
                     let message =
                         format!("topic {topic}: {name} {cause}, so a file cannot manage it");
-                    self.conflicts.push(warning("UNMANAGED_SETTING", message));
+                    self.conflicts
+                        .push(Check::new(CheckCode::UnmanagedSetting, false, message));
                 }
                 continue;
             }

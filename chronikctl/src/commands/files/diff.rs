@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::compare::{Comparison, read_file};
+use super::compare::{Comparison, read_file, warning};
 use crate::change::Change;
+use crate::change::data_loss::{self, Affected};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
@@ -14,7 +15,6 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The file, as `export` writes it, or - for standard input
-    #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
     /// Also count what the file's match covers and the file does not list
     #[arg(long)]
@@ -43,6 +43,13 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         session, &mut kafka, &wanted, args.prune,
     ))
     .await?;
+
+    let losses = Box::pin(data_loss::assess(
+        &mut kafka,
+        &comparison.writes,
+        Affected::new(),
+    ))
+    .await;
 
     let mut differences = Vec::new();
     for (fixed_by, writes) in [
@@ -98,5 +105,9 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     report.rows = Rows::Field("differences");
     report.tables.push(table);
     report.warnings = comparison.warnings;
+    for loss in losses.into_iter().filter(|check| !check.passed) {
+        let message = format!("apply needs --accept-data-loss: {}", loss.message);
+        report.warnings.push(warning(loss.code.name(), message));
+    }
     Ok(report)
 }

@@ -17,12 +17,12 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Only the topics, ACL resources and quota users with such a name, where * is any text; `apply --prune` needs this
-    #[arg(long = "match", value_name = "PATTERN", value_parser = Pattern::parse)]
+    #[arg(value_parser = Pattern::parse)]
     pattern: Option<Pattern>,
     /// Only these sections
     #[arg(long, value_name = "SECTION,..", value_delimiter = ',')]
     only: Vec<Section>,
-    /// Also from a broker that has lost the controller quorum. The file may be incomplete, so this excludes --match, which --prune needs
+    /// Also from a broker that has lost the controller quorum. The file may be incomplete, so this excludes a pattern, which --prune needs
     #[arg(long, conflicts_with = "pattern")]
     stale: bool,
 }
@@ -44,7 +44,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Box::pin(export(session, args)).await.map_err(|failure| {
         if failure.error.code == Code::PermissionDenied {
             failure
-                .hint("ask for that right, or export less with --match 'PREFIX*' or --only topics")
+                .hint("ask for that right, or export less with a pattern such as 'PREFIX*' or --only topics")
         } else {
             failure
         }

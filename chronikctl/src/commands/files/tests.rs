@@ -74,7 +74,9 @@ fn only_chronik_may_have_three_replicas_instead_of_two() {
             .is_empty()
     );
     assert_eq!(
-        compare_edit("replicas = 3", "replicas = 2", false).conflicts[0].code,
+        compare_edit("replicas = 3", "replicas = 2", false).conflicts[0]
+            .code
+            .name(),
         "REPLICATION_FACTOR"
     );
 }

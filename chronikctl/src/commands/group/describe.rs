@@ -9,7 +9,7 @@ use crate::cluster::{self, groups};
 use crate::exit::Failure;
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, duration_ms, operand};
 use crate::session::Session;
-use crate::views::groups::{lag_text, status_tone};
+use crate::views::groups::{lag_text, status_tone, tone_of};
 use crate::views::reading::report_unavailable;
 
 #[derive(Debug, clap::Args)]
@@ -23,9 +23,11 @@ pub(crate) struct Args {
 pub(crate) struct GroupDescription {
     group: String,
     state: String,
+    /// Such as `consumer`, `streams` or `share`. It is empty if the group has never had a member.
+    protocol_type: String,
     /// The assignor.
     protocol: String,
-    /// Only for a group with the consumer protocol of KIP-848.
+    /// A group with the classic protocol has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     epoch: Option<i32>,
     coordinator: u64,
@@ -103,7 +105,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         report.tables.push(render_members(&description.members));
     }
 
-    if row.is_problem() || row.status() == Status::Watching {
+    if row.status() != Status::Ok {
         let command = format!("chronikctl explain group {}", operand(&group.group));
         report.footers.push((Tone::Dim, format!("$ {command}")));
     }
@@ -134,11 +136,10 @@ fn describe(group: &Group, row: &GroupLag) -> GroupDescription {
 
     let mut partitions = Vec::new();
     for offset in &group.offsets {
-        if let Some(member) = offset
-            .member
-            .and_then(|index| members.get_mut(index as usize))
-        {
-            member.assigned.push(offset.name());
+        for index in offset.members() {
+            if let Some(member) = members.get_mut(index) {
+                member.assigned.push(offset.name());
+            }
         }
         partitions.push(PartitionOffset {
             topic: offset.topic.clone(),
@@ -159,6 +160,7 @@ fn describe(group: &Group, row: &GroupLag) -> GroupDescription {
     GroupDescription {
         group: group.group.clone(),
         state: group.state.clone(),
+        protocol_type: group.protocol_type.clone(),
         protocol: group.protocol.clone(),
         epoch: group.epoch,
         coordinator: group.coordinator,
@@ -187,10 +189,10 @@ fn render_headline(group: &Group, row: &GroupLag) -> String {
         row.group, row.state, row.members, row.coordinator
     );
     if let Some(epoch) = group.epoch {
-        line += &format!(
-            "; consumer protocol, epoch {epoch}, assignor {}",
-            group.protocol
-        );
+        line += &format!("; {} protocol, epoch {epoch}", group.group_protocol);
+        if !group.protocol.is_empty() {
+            line += &format!(", assignor {}", group.protocol);
+        }
     }
     line
 }
@@ -225,12 +227,14 @@ fn render_partitions(group: &Group) -> Table {
 fn render_note(offset: &GroupOffset) -> Cell {
     match offset.status() {
         Status::DataLost => Cell::toned(Tone::Bad, "BELOW LOG START"),
-        Status::AtRisk | Status::Stalled | Status::Slow => {
-            Cell::toned(Tone::Bad, offset.status.as_str())
+        Status::Stopped => Cell::default(),
+        status if status.needs_attention() => Cell::toned(tone_of(status), status.name()),
+        _ if offset.committed == NO_OFFSET => Cell::toned(Tone::Dim, "no commit yet"),
+        _ if offset.maybe_aborted => {
+            Cell::toned(Tone::Dim, "the log ends in an aborted transaction")
         }
-        _ if offset.committed == NO_OFFSET => Cell::toned(Tone::Warn, "no commit yet"),
         _ if offset.only_markers == Some(true) => {
-            Cell::toned(Tone::Dim, "only transaction markers remain")
+            Cell::toned(Tone::Dim, "only markers or aborted records remain")
         }
         _ => Cell::default(),
     }

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 
-use chronik_admin::Code;
+use chronik_admin::{CheckCode, Code, Override};
 use clap::ArgGroup;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::export;
-use crate::args::{Consent, integer};
+use crate::args::{Consent, integer, override_flags};
 use crate::change::items::{Item, worst};
 use crate::change::offsets::{self, Move, describe_offset, find_offset};
 use crate::change::topics::PlannedTopics;
 use crate::change::{self, Plan};
-use crate::cluster::groups::requests::{TopicOffsets, committed, find_and_describe};
+use crate::cluster::groups::requests::{TopicOffsets, committed, find_and_describe, read_commits};
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::{Cell, Column, Report, Rows, Table, Warning};
@@ -22,6 +22,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("destination").args(["to", "to_group", "to_file"]).required(true))]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct Args {
     /// The consumer group
     group: String,
@@ -90,8 +91,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let (coordinator, described) = find_and_describe(&mut kafka, &args.group).await?;
-    let before = committed(&mut kafka, coordinator, &args.group).await?;
-    let seek = plan_seek(&mut kafka, args, &before).await?;
+    offsets::refuse_share_group(&described)?;
+    let before = read_commits(&mut kafka, coordinator, &args.group).await?;
+    let mut seek = plan_seek(&mut kafka, args, &before.offsets).await?;
 
     let mut plan = Plan::new(
         session,
@@ -99,16 +101,20 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         format!("reset the offsets of group {}", args.group),
     );
     plan.topics = seek.topics.clone();
-    offsets::check_no_members(&mut plan, &described);
+    offsets::check_not_consuming(&mut plan, &mut kafka, &described, None).await;
     if !seek.uncommitted.is_empty() {
         let message = format!(
             "there is no committed offset to move from in {}; name one partition with --topic and --partition",
             seek.uncommitted.join(", ")
         );
-        plan.check("NO_COMMITTED_OFFSET", false, message);
+        plan.check(CheckCode::NoCommittedOffset, false, message);
     }
 
-    for step in &seek.moves {
+    for step in &mut seek.moves {
+        // The metadata belongs to its offset, so it stays only where that does.
+        if step.to == step.from {
+            step.metadata = before.metadata.get(&step.name()).cloned();
+        }
         plan.change(format!(
             "{}: {} -> {}",
             step.name(),
@@ -119,7 +125,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             group: args.group.clone(),
             partition: step.name(),
         };
-        plan.record(target, step.from, step.to);
+        plan.record(
+            target,
+            offsets::find_value(&before, &step.topic, step.partition),
+            step.to,
+        );
     }
     for warning in &seek.warnings {
         plan.change(warning.message.clone());
@@ -215,6 +225,7 @@ impl Seek {
             partition,
             from,
             to: Some(to),
+            metadata: None,
         });
         Ok(())
     }

@@ -17,7 +17,12 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Maximum number of entries
-    #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20)]
+    #[arg(
+        short = 'n',
+        long = "limit",
+        value_name = "COUNT",
+        default_value_t = 20
+    )]
     count: usize,
     /// Only entries newer than this duration
     #[arg(long, value_name = "TIME", value_parser = duration)]

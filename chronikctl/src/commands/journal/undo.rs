@@ -1,10 +1,11 @@
 //! `chronikctl journal undo`: restores the offsets, settings, ACLs and quotas that an earlier command has changed.
 
-use chronik_admin::Code;
+use chronik_admin::{Code, Override};
 
 use super::typed;
-use crate::args::{self, Consent};
+use crate::args::{self, Consent, override_flags};
 use crate::change::batch::Batch;
+use crate::change::data_loss::governs_deletion;
 use crate::change::journal::{self, Entry};
 use crate::change::{Change, Target, Value};
 use crate::cluster::configs::SECRET;
@@ -18,6 +19,7 @@ const LIST: &str = "chronikctl journal lists the changes with their ids";
 const MIN_ID_CHARS: usize = 6;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::AcceptDataLoss]))]
 pub(crate) struct Args {
     /// The change, as `chronikctl journal` lists it; by default the last one to this cluster that was not itself an undo
     id: Option<String>,
@@ -171,10 +173,6 @@ fn can_be_undone(write: &Change) -> bool {
     }
 }
 
-fn governs_deletion(write: &Change) -> bool {
-    matches!(&write.target, Target::Config { name, .. } if name.contains("retention.") || name.ends_with("cleanup.policy"))
-}
-
 /// Returns the writes that restore the earlier values, given the present value of each target.
 ///
 /// A target that has its earlier value needs no write. That covers a command, or an undo, that stopped halfway.
@@ -200,7 +198,7 @@ fn invert(writes: &[Change], values: Vec<Value>) -> Result<Vec<Change>, Failure>
 fn suggest_manual_undo(write: &Change) -> String {
     if let Target::Offset { group, partition } = &write.target
         && let Ok((topic, number)) = args::partition(partition)
-        && let Value::Number(offset) = write.before
+        && let Some(offset) = write.before.number()
     {
         return format!(
             "to go back all the same: chronikctl group seek --topic {topic} --partition {number} --to {offset} {}",

@@ -59,7 +59,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         plural(eligible.len() as u64, "partition")
     );
     let mut plan = Plan::new(session, &cluster_id, action);
-    plan.status_command = "chronikctl leaders show".to_owned();
+    plan.status_command = "chronikctl partition list --only not-preferred".to_owned();
 
     for target in &eligible {
         let partition = target.name();

@@ -1,7 +1,6 @@
-//! `chronikctl leaders`: shows and balances the distribution of leaders across nodes.
+//! `chronikctl leaders`: balances the distribution of leaders across nodes.
 
 mod balance;
-mod show;
 
 use clap::Subcommand;
 
@@ -9,14 +8,9 @@ use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use show::LeaderDistribution;
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum Leaders {
-    /// Partition leaders per node, compared with the number of preferred leaders
-    #[command(after_help = "Examples:\n  chronikctl leaders show\n  chronikctl leaders show -w")]
-    Show,
-    /// Transfers leadership of each partition to its preferred leader, where possible
+    /// Transfers leadership of each partition to its preferred leader, where possible; `partition list --only not-preferred` lists the candidates
     #[command(
         after_help = "Examples:\n  chronikctl leaders balance --dry-run\n  chronikctl leaders balance --yes"
     )]
@@ -25,7 +19,6 @@ pub(crate) enum Leaders {
 
 pub(crate) async fn run(session: &Session, leaders: &Leaders) -> Result<Report, Failure> {
     match leaders {
-        Leaders::Show => show::run(session).await,
         Leaders::Balance(args) => balance::run(session, args).await,
     }
 }

@@ -28,12 +28,12 @@ pub(crate) use findings::MigrationReport;
 pub(crate) enum Migrate {
     /// Lists what in a Kafka cluster would behave differently on this one; exits 10 if something cannot move as it is
     #[command(
-        after_help = "Examples:\n  chronikctl migrate check --from old -c production\n  chronikctl migrate check --from old --regex '^orders'\n  chronikctl migrate check --from old -o json | jq -r '.data.findings[].next'"
+        after_help = "Examples:\n  chronikctl migrate check old -c production\n  chronikctl migrate check old --regex '^orders'\n  chronikctl migrate check old -o json | jq -r '.data.findings[].next'"
     )]
     Check(Selection),
     /// Compares topics, configs, ACLs, records and group offsets with those of the source; exits 10 if they differ
     #[command(
-        after_help = "Examples:\n  chronikctl migrate verify --from old -c production\n  chronikctl migrate verify --from old --regex '^orders$' --prefix kafka.\n  chronikctl migrate verify --from old --skip-records    # quick, but misses a copy that is behind"
+        after_help = "Examples:\n  chronikctl migrate verify old -c production\n  chronikctl migrate verify old --regex '^orders$' --prefix kafka.\n  chronikctl migrate verify old --skip-records    # quick, but misses a copy that is behind"
     )]
     Verify(verify::Args),
 }
@@ -41,7 +41,7 @@ pub(crate) enum Migrate {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Selection {
     /// The context of the source cluster; the target is the current context, or that of -c
-    #[arg(long = "from", value_name = "CONTEXT")]
+    #[arg(value_name = "SOURCE")]
     source_context: String,
     /// Only the topics whose names in the source match this regular expression
     #[arg(long, value_name = "REGEX", value_parser = Regex::new)]

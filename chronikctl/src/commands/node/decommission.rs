@@ -4,14 +4,13 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, Reassignment, RemoveNodeRequest};
-use chronik_admin::{AdminError, Code};
+use chronik_admin::{AdminError, CheckCode, Code, Override};
 
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::verify::{VERIFY_TIMEOUT, poll_until};
 use crate::change::{self, Plan, Target, availability, propagation};
 use crate::cluster::{admin, placement};
 use crate::diagnosis::META;
-use crate::diagnosis::restart::WOULD_LOSE_QUORUM;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone};
 use crate::session::Session;
@@ -20,6 +19,7 @@ use crate::session::Session;
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::ForceUnsafe]))]
 pub(crate) struct Args {
     /// Node ID
     node: u64,
@@ -38,7 +38,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut plan = Plan::new(session, cluster_id, format!("decommission node {node}"));
     plan.status_command = "chronikctl node list".to_owned();
     plan.check(
-        "NODE_HAS_REPLICAS",
+        CheckCode::NodeHasReplicas,
         replicas == 0,
         match replicas {
             0 => "the node has no replicas".to_owned(),
@@ -96,10 +96,10 @@ async fn check_quorum(
         Err(error) => error,
     };
 
-    match error.message.split_once(": ") {
-        Some((WOULD_LOSE_QUORUM, message)) => plan.check(WOULD_LOSE_QUORUM, false, message),
-        _ => return Err(error.into()),
-    }
+    let Some(message) = CheckCode::WouldLoseQuorum.strip_from(&error.message) else {
+        return Err(error.into());
+    };
+    plan.check(CheckCode::WouldLoseQuorum, false, message);
     Ok(())
 }
 

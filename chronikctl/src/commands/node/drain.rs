@@ -1,9 +1,10 @@
 //! `chronikctl node drain` and `undrain`: move all replicas off a node and keep new ones away, or give it its share
 //! again.
 
+use chronik_admin::Override;
 use chronik_admin::v1::{DrainMark, ReassignmentProgress};
 
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::mover::Request;
 use crate::change::operation::{self, ThrottleArgs, WaitOptions};
 use crate::cluster::placement;
@@ -12,6 +13,7 @@ use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::ForceUnsafe]))]
 pub(crate) struct Args {
     /// Node ID
     node: u64,

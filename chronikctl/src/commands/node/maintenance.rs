@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
+use chronik_admin::{CheckCode, Code, Override};
 use clap::Subcommand;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::args::{Consent, duration};
+use crate::args::{Consent, duration, override_flags};
 use crate::change::maintenance::{mark_on_chronik, reorder_on_kafka};
 use crate::change::verify::VERIFY_TIMEOUT;
 use crate::change::{self, Plan, Target, propagation};
@@ -33,6 +33,7 @@ pub(crate) enum Maintenance {
     /// Moves all leadership off a node and keeps it away; exits 10 unless the node is then safe to stop
     #[command(
         visible_alias = "enable",
+        args = override_flags(&[Override::ChecksWarn]),
         after_help = "Examples:\n  chronikctl node maintenance start 3 --dry-run\n  chronikctl node maintenance start 3 --yes && ssh node3 sudo reboot"
     )]
     Start(Args),
@@ -42,9 +43,6 @@ pub(crate) enum Maintenance {
         after_help = "Examples:\n  chronikctl node maintenance stop 3 --yes --within 1h"
     )]
     Stop(Args),
-    /// Shows which nodes are in maintenance, and what they still lead
-    #[command(after_help = "Examples:\n  chronikctl node maintenance status")]
-    Status,
 }
 
 #[derive(Debug, clap::Args)]
@@ -80,7 +78,6 @@ pub(super) async fn run(session: &Session, command: &Maintenance) -> Result<Repo
     }
 
     match command {
-        Maintenance::Status => Ok(render(cluster)),
         Maintenance::Start(args) => Box::pin(start(session, &mut poller, args)).await,
         Maintenance::Stop(args) => Box::pin(stop(session, &mut poller, args)).await,
     }
@@ -171,8 +168,12 @@ fn plan_start(session: &Session, cluster: &Cluster, node: NodeId) -> Result<Plan
     );
 
     match describe_other_maintenance(cluster, node) {
-        Some(message) => plan.check("OTHER_MAINTENANCE", false, message),
-        None => plan.check("OTHER_MAINTENANCE", true, "no other node is in maintenance"),
+        Some(message) => plan.check(CheckCode::OtherMaintenance, false, message),
+        None => plan.check(
+            CheckCode::OtherMaintenance,
+            true,
+            "no other node is in maintenance",
+        ),
     }
 
     let moving = plural(assessed.leaders - assessed.immovable_leaders, "leadership");
@@ -287,7 +288,7 @@ fn begin_plan(session: &Session, cluster: &Cluster, action: String) -> Result<Pl
     }
 
     let mut plan = Plan::new(session, &cluster.id, action);
-    plan.status_command = "chronikctl node maintenance status".to_owned();
+    plan.status_command = "chronikctl node list".to_owned();
     Ok(plan)
 }
 

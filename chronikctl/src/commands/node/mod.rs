@@ -4,7 +4,6 @@ mod decommission;
 mod describe;
 mod drain;
 mod list;
-mod log_level;
 mod maintenance;
 mod restart_check;
 
@@ -16,11 +15,11 @@ use crate::session::Session;
 
 pub(crate) use describe::NodeDescription;
 pub(crate) use list::NodeList;
-pub(crate) use maintenance::{Maintenance, MaintenanceList};
+pub(crate) use maintenance::MaintenanceList;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
-    /// Lists all nodes, including unreachable ones
+    /// Lists all nodes, including unreachable ones and those in maintenance
     #[command(
         after_help = "Examples:\n  chronikctl node list\n  chronikctl node list -o wide\n  chronikctl node list -o tsv --columns node,state --no-headers"
     )]
@@ -28,14 +27,9 @@ pub(crate) enum Node {
     /// Shows the details of one node; exits 3 if it is unreachable
     #[command(after_help = "Examples:\n  chronikctl node describe 3")]
     Describe(describe::Args),
-    /// Changes a node's log level until its next restart
-    #[command(
-        after_help = "Examples:\n  chronikctl node log-level 3 debug --yes\n  chronikctl node log-level 3 info,chronik_server::shard=debug"
-    )]
-    LogLevel(log_level::Args),
-    /// Moves only leadership off a node and back, for a reboot or other work on its host
+    /// Moves only leadership off a node and back, for a reboot or other work on its host; `node list` shows the state
     #[command(subcommand)]
-    Maintenance(Maintenance),
+    Maintenance(maintenance::Maintenance),
     /// Copies all replicas off a node for good, and on Chronik keeps new ones away; for a reboot, see `maintenance`
     #[command(
         after_help = "Examples:\n  chronikctl node drain 3 --dry-run\n  chronikctl node drain 3 --yes --within 1h"
@@ -61,7 +55,6 @@ pub(crate) async fn run(session: &Session, node: &Node) -> Result<Report, Failur
     match node {
         Node::List(_) => list::run(session).await,
         Node::Describe(args) => describe::run(session, args).await,
-        Node::LogLevel(args) => log_level::run(session, args).await,
         Node::Maintenance(command) => Box::pin(maintenance::run(session, command)).await,
         Node::Drain(args) => drain::drain(session, args).await,
         Node::Undrain(args) => drain::undrain(session, args).await,

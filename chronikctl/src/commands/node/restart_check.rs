@@ -1,8 +1,10 @@
 //! `chronikctl node restart-check`: checks whether a node can be stopped now without loss of availability.
 
+use chronik_admin::CheckCode;
+
 use crate::change::availability;
 use crate::cluster::{Cluster, Poller, admin};
-use crate::diagnosis::restart::{self, RELOAD_FAILED, Reason, RestartCheck};
+use crate::diagnosis::restart::{self, Reason, RestartCheck};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Table, Tone, plural};
 use crate::session::Session;
@@ -30,7 +32,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     {
         checked.safe = Some(false);
         checked.reasons.push(Reason {
-            check: RELOAD_FAILED,
+            check: CheckCode::ReloadFailed,
             count: 0,
             message,
             groups: Vec::new(),
@@ -74,7 +76,7 @@ fn render(cluster: &Cluster, checked: &RestartCheck) -> Report {
     let mut table = Table::new(&columns);
     for reason in &checked.reasons {
         table.row(vec![
-            Cell::toned(Tone::Bad, reason.check),
+            Cell::toned(Tone::Bad, reason.check.name()),
             Cell::maybe((reason.count > 0).then_some(reason.count)),
             reason.message.as_str().into(),
             reason.groups.join(", ").into(),

@@ -3,7 +3,6 @@
 mod describe;
 mod list;
 mod reassign;
-mod reassignments;
 mod recover;
 
 use clap::Subcommand;
@@ -14,25 +13,21 @@ use crate::session::Session;
 
 pub(crate) use describe::PartitionDescription;
 pub(crate) use list::PartitionList;
-pub(crate) use reassignments::ReassignmentList;
 pub(crate) use recover::PartitionRecovery;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Partition {
-    /// Lists partitions with their leader, replicas and ISR
+    /// Lists partitions with their leader, replicas and ISR; --only finds those that are unhealthy or being reassigned
     #[command(
-        after_help = "Examples:\n  chronikctl partition list --leaderless\n  chronikctl partition list --under-replicated --on 3\n  chronikctl partition list --topic orders -o jsonl"
+        after_help = "Examples:\n  chronikctl partition list --only leaderless\n  chronikctl partition list --only under-replicated --node 3\n  chronikctl partition list --only reassigning -w\n  chronikctl partition list --topic orders -o jsonl"
     )]
     List(list::Args),
     /// Shows one partition's offsets and the state of each replica
     #[command(after_help = "Examples:\n  chronikctl partition describe orders/3")]
     Describe(describe::Args),
-    /// Lists reassignments in progress
-    #[command(after_help = "Examples:\n  chronikctl partition reassignments -w")]
-    Reassignments,
     /// Reassigns a partition to these nodes; the first is the preferred leader
     #[command(
-        after_help = "Examples:\n  chronikctl partition reassign orders/3 --to 2,3,4 --dry-run\n  chronikctl partition reassign orders/3 --to 2,3,4 --yes"
+        after_help = "Examples:\n  chronikctl partition reassign orders/3 --to-node 2,3,4 --dry-run\n  chronikctl partition reassign orders/3 --to-node 2,3,4 --yes"
     )]
     Reassign(reassign::Args),
     /// Continues partitions that have lost their majority from the best remaining replica; records may be lost
@@ -46,7 +41,6 @@ pub(crate) async fn run(session: &Session, partition: &Partition) -> Result<Repo
     match partition {
         Partition::List(args) => list::run(session, args).await,
         Partition::Describe(args) => describe::run(session, args).await,
-        Partition::Reassignments => reassignments::run(session).await,
         Partition::Reassign(args) => reassign::run(session, args).await,
         Partition::Recover(args) => recover::run(session, args).await,
     }

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use chronik_admin::v1::{Operation, Reassignment};
+use chronik_admin::{CheckCode, Override};
 use tokio::time::sleep;
 
-use crate::args::{Consent, duration, partition};
+use crate::args::{Consent, duration, override_flags, partition};
 use crate::change::items::{Item, items};
 use crate::change::operation::{self, WaitOptions};
 use crate::change::verify::{self, VERIFY_TIMEOUT};
@@ -18,12 +19,18 @@ use crate::output::{Progress, Report};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::ForceUnsafe]))]
 pub(crate) struct Args {
     /// As TOPIC/PARTITION
     #[arg(value_name = "TOPIC/PARTITION", value_parser = partition)]
     partition: (String, i32),
     /// Target nodes; the first is the preferred leader
-    #[arg(long, value_name = "NODE,..", value_delimiter = ',', required = true)]
+    #[arg(
+        long = "to-node",
+        value_name = "NODE,..",
+        value_delimiter = ',',
+        required = true
+    )]
     to: Vec<i32>,
     /// Maximum time to wait for the reassignment
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
@@ -43,7 +50,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let (topic, number) = &args.partition;
     let present = replicas(&mut kafka, topic, *number).await?;
     let mut plan = Plan::new(session, &cluster_id, format!("reassign {topic}/{number}"));
-    plan.status_command = "chronikctl partition reassignments".to_owned();
+    plan.status_command = "chronikctl partition list --only reassigning".to_owned();
 
     let unavailable: Vec<&i32> = args
         .to
@@ -51,7 +58,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         .filter(|node| !kafka.nodes().contains(node))
         .collect();
     plan.check(
-        "TARGET_UNAVAILABLE",
+        CheckCode::TargetUnavailable,
         unavailable.is_empty(),
         if unavailable.is_empty() {
             "all target nodes are available".to_owned()

@@ -2,21 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, RecoverRequest, RecoveredPartition, Recovery};
+use chronik_admin::{CheckCode, Override};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::args::{Consent, duration};
+use crate::args::{Consent, duration, override_flags};
 use crate::change::{self, Plan};
 use crate::cluster::admin;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Report, Tone, listed, note, plural};
+use crate::output::{Report, Tone, listed, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::AcceptDataLoss]))]
 pub(crate) struct Args {
     /// The partitions to recover
     #[arg(value_name = "TOPIC/PARTITION", required_unless_present = "all")]
@@ -24,9 +25,6 @@ pub(crate) struct Args {
     /// Recover every partition that has lost its majority
     #[arg(long, conflicts_with = "partitions")]
     all: bool,
-    /// Confirm that the missing replicas are lost, with every record that only they held
-    #[arg(long)]
-    accept_data_loss: bool,
     /// Maximum time to wait for the new leaders
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration)]
     within: Duration,
@@ -76,15 +74,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             "the replica of {} on node {} is damaged, and the others would be deleted; see docs/recovery.md",
             recovery.partition, recovery.node_id
         );
-        plan.check("DAMAGED", false, message);
+        plan.check(CheckCode::Damaged, false, message);
     }
 
-    if !args.accept_data_loss && !args.consent.dry_run {
-        plan.changes.iter().for_each(|line| note(line));
-        let message = "DATA_LOSS: nothing was changed, because acknowledged records may be lost";
-        let hint = "start the nodes that are down; if their data is gone, add --accept-data-loss";
-        return Err(Failure::new(Code::Blocked, message).hint(hint));
-    }
+    let loss = "the acknowledged records that only the missing replicas hold will be lost; unless their data is gone, start the nodes that are down instead";
+    plan.check(CheckCode::DataLoss, false, loss);
 
     request.dry_run = false;
     request.accepted = planned;

@@ -43,7 +43,7 @@ impl Encoders {
     pub(super) fn new(settings: &Settings, args: &Args) -> Result<Encoders, Failure> {
         let mut context = settings.context.clone();
         // An export has the encoded bytes, which the context's formats must not encode a second time.
-        if args.json || args.from_dump {
+        if args.json || args.from_dump.is_some() {
             context.value_as.clear();
         }
         if args.key.is_none() && args.key_separator.is_none() {
@@ -96,11 +96,11 @@ struct JsonPayload {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Uncommitted {
+pub(super) enum DumpRecords {
     /// Lose no acknowledged record, but perhaps load some that failed or were retried
-    Include,
+    All,
     /// Load only committed records, but perhaps lose some that were acknowledged
-    Skip,
+    Committed,
 }
 
 /// The position in the input.
@@ -138,8 +138,8 @@ impl<'a, R: Read> Input<'a, R> {
 
     /// Says how many of the lines so far were not known to be committed, if any.
     pub(super) fn describe_uncommitted(&self) -> Option<String> {
-        let action = match self.args.uncommitted {
-            Some(Uncommitted::Skip) => "skipped",
+        let action = match self.args.from_dump {
+            Some(DumpRecords::Committed) => "skipped",
             _ => "included",
         };
         let records = plural(self.uncommitted_lines, "record");
@@ -194,7 +194,7 @@ impl<'a, R: Read> Input<'a, R> {
                 return Err(self.reject_line("is longer than 256 MiB"));
             }
 
-            let record = if self.args.json || self.args.from_dump {
+            let record = if self.args.json || self.args.from_dump.is_some() {
                 self.parse_json(&line)?
             } else {
                 Some(self.parse_text(line)?)
@@ -253,7 +253,7 @@ impl<'a, R: Read> Input<'a, R> {
         })?;
         if line.committed == Some(false) {
             self.uncommitted_lines += 1;
-            if self.args.uncommitted == Some(Uncommitted::Skip) {
+            if self.args.from_dump == Some(DumpRecords::Committed) {
                 return Ok(None);
             }
         }
@@ -410,11 +410,11 @@ mod tests {
     #[test]
     fn uncommitted_records_are_included_or_skipped_and_counted() {
         let text = "{\"value\":\"a\",\"committed\":true}\n{\"value\":\"b\",\"committed\":false}\n";
-        for (action, records, summary) in [
-            ("include", 2, "included 1 record "),
-            ("skip", 1, "skipped 1 record "),
+        for (choice, records, summary) in [
+            ("all", 2, "included 1 record "),
+            ("committed", 1, "skipped 1 record "),
         ] {
-            let args = parse_args(&format!("--from-dump --uncommitted {action}"));
+            let args = parse_args(&format!("--from-dump {choice}"));
             let mut input = Input::new(&args, &RAW, text.as_bytes());
             assert_eq!(input.read_chunk().unwrap().len(), records);
             assert!(input.describe_uncommitted().unwrap().starts_with(summary));

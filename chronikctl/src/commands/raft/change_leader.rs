@@ -1,12 +1,12 @@
-//! `chronikctl raft step-down` and `transfer`: plan with the leader, execute, and verify the result against every node.
+//! `chronikctl raft step-down`: plans with the leader, executes, and verifies the result against every node.
 
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
     self, Expect, RaftGroup, RaftHistoryRequest, StepDownRequest, TransferRequest,
 };
+use chronik_admin::{CheckCode, Code};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
@@ -19,29 +19,13 @@ use crate::output::{Cell, Column, Report, Table, Tone, duration_ms};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct StepDown {
+pub(crate) struct Args {
     /// The Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "RAFT_GROUP")]
+    #[arg(value_name = "RAFT_GROUP")]
     group: String,
-    #[command(flatten)]
-    options: TransferOptions,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Transfer {
-    /// The Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "RAFT_GROUP")]
-    group: String,
-    /// The node to transfer leadership to
+    /// The new leader; by default the most up-to-date voter
     #[arg(long, value_name = "NODE")]
-    to: u64,
-    #[command(flatten)]
-    options: TransferOptions,
-}
-
-/// Arguments common to both commands.
-#[derive(Debug, clap::Args)]
-struct TransferOptions {
+    to_node: Option<u64>,
     /// Fail if the Raft group is in a different term
     #[arg(long, value_name = "TERM")]
     expect_term: Option<u64>,
@@ -105,27 +89,15 @@ const COLUMNS: [Column; 4] = [
     Column::number("leader"),
 ];
 
-pub(super) async fn step_down(session: &Session, args: &StepDown) -> Result<Report, Failure> {
-    change(session, &args.group, None, &args.options).await
-}
-
-pub(super) async fn transfer(session: &Session, args: &Transfer) -> Result<Report, Failure> {
-    change(session, &args.group, Some(args.to), &args.options).await
-}
-
-async fn change(
-    session: &Session,
-    group: &str,
-    to: Option<u64>,
-    options: &TransferOptions,
-) -> Result<Report, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let group = args.group.as_str();
     let (client, status) = admin::raft_status(session, group, true).await?;
     session.check_cluster(&status.cluster_id)?;
     let now = only(&status.groups, group)?;
-    let term = options.expect_term.or(now.term);
+    let term = args.expect_term.or(now.term);
     let mut spec = TransferSpec {
         group: group.to_owned(),
-        to,
+        to: args.to_node,
         expect: Expect {
             cluster_id: Some(status.cluster_id.clone()),
             term,
@@ -138,17 +110,17 @@ async fn change(
         planned.group, planned.from, planned.to
     );
     let mut plan = Plan::new(session, &status.cluster_id, action);
-    plan.status_command = format!("chronikctl raft status --group {group}");
+    plan.status_command = format!("chronikctl raft status {group}");
     spec.request_id.clone_from(&plan.request_id);
 
     let term = planned.term;
     plan.check(
-        "STALE_TERM",
+        CheckCode::StaleTerm,
         true,
         format!("the Raft group is in term {term}"),
     );
     plan.check(
-        "NO_QUORUM",
+        CheckCode::NoQuorum,
         true,
         format!(
             "{} of {} voters are reachable",
@@ -156,7 +128,7 @@ async fn change(
         ),
     );
     plan.check(
-        "TARGET_LAGGING",
+        CheckCode::TargetLagging,
         true,
         format!(
             "node {} is {} entries behind the leader",
@@ -170,21 +142,21 @@ async fn change(
     let partition = planned.group.clone();
     plan.record(Target::Leader { partition }, planned.from, planned.to);
 
-    let act = act(session, &client, &spec, options, &planned);
-    change::execute(session, &options.consent, plan, act).await
+    let act = act(session, &client, &spec, args, &planned);
+    change::execute(session, &args.consent, plan, act).await
 }
 
 async fn act(
     session: &Session,
     client: &Client,
     spec: &TransferSpec,
-    options: &TransferOptions,
+    args: &Args,
     planned: &v1::Transfer,
 ) -> Result<Report, Failure> {
     let begun = Instant::now();
     let sent = send(client, spec, false).await?;
     let has_moved = |group: &RaftGroup| group.term > Some(sent.term) && group.leader.is_some();
-    let deadline = begun + options.within;
+    let deadline = begun + args.within;
     let mut group = fetch_group(session, &spec.group).await?;
     while !has_moved(&group) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
@@ -199,7 +171,7 @@ async fn act(
     }
 
     let settled_term = group.term;
-    sleep(options.settle).await;
+    sleep(args.settle).await;
     let after = fetch_group(session, &spec.group).await?;
     let is_verified = has_moved(&after) && replicas_agree(&after);
     let leaderless_ms = leaderless(client, &spec.group, after.term).await;

@@ -15,13 +15,18 @@ use crate::views::raft::change_reason;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// One Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "RAFT_GROUP")]
+    #[arg(value_name = "RAFT_GROUP")]
     group: Option<String>,
     /// Only changes newer than this duration
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
     /// Number of most recent changes to show
-    #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 50)]
+    #[arg(
+        short = 'n',
+        long = "limit",
+        value_name = "COUNT",
+        default_value_t = 50
+    )]
     count: u32,
 }
 

@@ -2,18 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{self, ChangeMemberRequest, Expect, Quorum, RaftGroup, Reassignment};
+use chronik_admin::{Code, Override};
 use clap::Subcommand;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::operation::WaitOptions;
 use crate::change::{self, Plan, Target, availability};
 use crate::cluster::{admin, placement};
+use crate::diagnosis::META;
 use crate::diagnosis::raft::leader;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Report, Tone, listed, note};
@@ -21,26 +22,24 @@ use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Member {
-    /// Adds a replica to a Raft group; it becomes a voter once it has caught up
+    /// Adds a replica to a Raft group, which becomes a voter once it has caught up; in `meta`, promotes a learner to voter
     #[command(
-        after_help = "Examples:\n  chronikctl raft member add 4 --group orders/3 --dry-run\n  chronikctl raft member add 4 --group orders/3 --yes"
+        after_help = "Examples:\n  chronikctl raft member add orders/3 4 --dry-run\n  chronikctl raft member add meta 4 --yes"
     )]
     Add(Args),
-    /// Promotes a learner to voter; nodes that joined the metadata Raft group later are learners
-    #[command(after_help = "Examples:\n  chronikctl raft member promote 4 --group meta --yes")]
-    Promote(Args),
     /// Removes a replica from a Raft group; in the metadata Raft group, only removes its vote
-    #[command(after_help = "Examples:\n  chronikctl raft member remove 2 --group orders/3 --yes")]
+    #[command(after_help = "Examples:\n  chronikctl raft member remove orders/3 2 --yes")]
     Remove(Args),
 }
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::ForceUnsafe]))]
 pub(crate) struct Args {
+    /// The Raft group: meta, TOPIC/PARTITION, or its ID
+    #[arg(value_name = "RAFT_GROUP")]
+    group: String,
     /// Node ID
     node: u64,
-    /// The Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "RAFT_GROUP")]
-    group: String,
     #[command(flatten)]
     max_wait: WaitOptions,
     #[command(flatten)]
@@ -59,16 +58,17 @@ pub(crate) struct MemberChange {
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(session: &Session, member: &Member) -> Result<Report, Failure> {
-    match member {
-        Member::Add(args) => change(session, "add", args).await,
-        Member::Promote(args) => change(session, "promote", args).await,
-        Member::Remove(args) => change(session, "remove", args).await,
-    }
-}
-
-async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Failure> {
+    let (Member::Add(args) | Member::Remove(args)) = member;
     let (client, status) = admin::raft_status(session, &args.group, true).await?;
     session.check_cluster(&status.cluster_id)?;
+
+    // Every node that does not vote in the metadata log is already one of its learners.
+    let is_meta = status.groups.iter().any(|group| group.name == META);
+    let verb = match member {
+        Member::Add(_) if is_meta => "promote",
+        Member::Add(_) => "add",
+        Member::Remove(_) => "remove",
+    };
     let mut request = ChangeMemberRequest {
         group: args.group.clone(),
         node_id: args.node,
@@ -90,7 +90,7 @@ async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Fa
     };
     let action = format!("{verb} node {} {relation} {}", args.node, planned.group);
     let mut plan = Plan::new(session, &status.cluster_id, action);
-    plan.status_command = format!("chronikctl raft status --group {}", planned.group);
+    plan.status_command = format!("chronikctl raft status {}", planned.group);
 
     let moves = [Reassignment {
         group: planned.group.clone(),
@@ -138,7 +138,7 @@ async fn act(
     let cluster_id = request.expect.clone().and_then(|expect| expect.cluster_id);
     let cluster_id = cluster_id.unwrap_or_default();
     let change = send(client, request).await?;
-    let status_command = format!("chronikctl raft status --group {}", change.group);
+    let status_command = format!("chronikctl raft status {}", change.group);
     if max_wait.no_wait {
         note(&status_command);
         return Ok(render(&cluster_id, change, Outcome::NotAwaited));

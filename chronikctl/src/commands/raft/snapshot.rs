@@ -8,7 +8,7 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "RAFT_GROUP")]
+    #[arg(value_name = "RAFT_GROUP")]
     group: String,
     /// The node that creates the snapshot, instead of the leader
     #[arg(long, value_name = "NODE")]

@@ -15,10 +15,7 @@ use crate::views::reading::report_unavailable;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// One Raft group: meta, TOPIC/PARTITION, or its ID. On Kafka, meta is the controller quorum
-    #[arg(value_name = "RAFT_GROUP", conflicts_with_all = ["group", "all"])]
-    name: Option<String>,
-    /// The same, as a flag
-    #[arg(short, long, value_name = "RAFT_GROUP", conflicts_with = "all")]
+    #[arg(value_name = "RAFT_GROUP", conflicts_with = "all")]
     group: Option<String>,
     /// Include healthy Raft groups
     #[arg(long)]
@@ -47,11 +44,7 @@ const QUORUM_COLUMNS: [Column; 6] = [
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let group = args
-        .name
-        .as_deref()
-        .or(args.group.as_deref())
-        .unwrap_or_default();
+    let group = args.group.as_deref().unwrap_or_default();
     let mut poller = Box::new(Poller::new(session));
     if group == META && !poller.uses_admin().await? {
         let cluster = poller.refresh(&Want::of(&[Part::Quorum])).await?;

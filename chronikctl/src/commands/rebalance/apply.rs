@@ -3,8 +3,10 @@
 
 use std::path::PathBuf;
 
+use chronik_admin::Override;
+
 use super::file;
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::mover::Request;
 use crate::change::operation::{self, ThrottleArgs, WaitOptions};
 use crate::exit::Failure;
@@ -12,6 +14,7 @@ use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::ForceUnsafe]))]
 pub(crate) struct Args {
     /// A plan written by `rebalance plan --save` or `-o json`
     file: PathBuf,

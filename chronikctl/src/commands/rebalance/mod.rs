@@ -2,7 +2,6 @@
 
 mod apply;
 mod cancel;
-pub(crate) mod diff;
 mod file;
 mod pause;
 mod plan;
@@ -11,12 +10,13 @@ mod status;
 mod throttle;
 pub(crate) mod verify;
 
+use chronik_admin::Override;
 use chronik_admin::v1::{Expect, OperationRequest};
 use clap::Subcommand;
 
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::Plan;
-use crate::change::operation::{self, WaitOptions};
+use crate::change::operation::WaitOptions;
 use crate::exit::Failure;
 use crate::output::Report;
 use crate::session::Session;
@@ -25,7 +25,7 @@ use crate::session::Session;
 pub(crate) enum Rebalance {
     /// Shows which replicas would have to move, and how the balance would improve
     #[command(
-        after_help = "Examples:\n  chronikctl rebalance plan\n  chronikctl rebalance plan --goal leaders\n  chronikctl rebalance plan --goal traffic --over 1h\n  chronikctl rebalance plan --replication-factor 3\n  chronikctl rebalance plan --drain 2 --save plan.json"
+        after_help = "Examples:\n  chronikctl rebalance plan\n  chronikctl rebalance plan --goal leaders\n  chronikctl rebalance plan --goal traffic --since 1h\n  chronikctl rebalance plan --replicas 3\n  chronikctl rebalance plan --goal drain --node 2 --save plan.json"
     )]
     Plan(plan::Args),
     /// Applies a plan and waits for completion; on Kafka, repeating it continues an interrupted plan
@@ -33,14 +33,11 @@ pub(crate) enum Rebalance {
         after_help = "Examples:\n  chronikctl rebalance apply plan.json --dry-run\n  chronikctl rebalance apply plan.json --throttle 50MiB/s\n  chronikctl rebalance apply plan.json --yes --no-wait"
     )]
     Apply(apply::Args),
-    /// Shows the operations in progress, or a single operation
+    /// Shows the operations in progress, or a single one with what it is waiting for; `wait operation` waits for its end
     #[command(
         after_help = "Examples:\n  chronikctl rebalance status -w\n  chronikctl rebalance status 4711"
     )]
     Status(status::Args),
-    /// Waits for an operation to complete; exits 10 on timeout
-    #[command(after_help = "Examples:\n  chronikctl rebalance wait 4711 --within 1h")]
-    Wait(operation::WaitArgs),
     /// Limits the replication rate of reassignments, including those in progress
     #[command(
         after_help = "Examples:\n  chronikctl rebalance throttle 50MiB/s --yes\n  chronikctl rebalance throttle none"
@@ -63,13 +60,11 @@ pub(crate) enum Rebalance {
     /// Checks that all replicas are where a plan put them; exits 10 if not
     #[command(after_help = "Examples:\n  chronikctl rebalance verify plan.json")]
     Verify(verify::Args),
-    /// Compares a saved plan with the current cluster; exits 10 if they differ
-    #[command(after_help = "Examples:\n  chronikctl rebalance diff plan.json")]
-    Diff(diff::Args),
 }
 
 /// An operation to revert, in part or in full.
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::ForceUnsafe]))]
 pub(crate) struct RevertArgs {
     /// Operation ID
     operation: u64,
@@ -97,13 +92,11 @@ pub(crate) async fn run(session: &Session, rebalance: &Rebalance) -> Result<Repo
         Rebalance::Plan(args) => plan::run(session, args).await,
         Rebalance::Apply(args) => apply::run(session, args).await,
         Rebalance::Status(args) => status::run(session, args).await,
-        Rebalance::Wait(args) => operation::wait(session, args).await,
         Rebalance::Throttle(args) => throttle::run(session, args).await,
         Rebalance::Pause(args) => pause::pause(session, args).await,
         Rebalance::Resume(args) => pause::resume(session, args).await,
         Rebalance::Cancel(args) => cancel::run(session, args).await,
         Rebalance::Rollback(args) => rollback::run(session, args).await,
         Rebalance::Verify(args) => verify::run(session, args).await,
-        Rebalance::Diff(args) => diff::run(session, args).await,
     }
 }

@@ -1,7 +1,9 @@
 //! `chronikctl rebalance pause` and `resume`: suspend an operation's reassignments and continue them.
 
+use chronik_admin::Override;
+
 use super::operation_request;
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::mover::{self, Mover};
 use crate::change::operation::{self, WaitOptions};
 use crate::change::{self, Plan, Target};
@@ -11,6 +13,7 @@ use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct Args {
     /// Operation ID
     operation: u64,

@@ -23,7 +23,7 @@ pub(crate) struct Args {
     #[arg(value_parser = resource)]
     resource: (ResourceType, String),
     /// Ask about Group:NAME, or about a user without its groups; needs the admin role
-    #[arg(long = "as", value_name = "USER", value_parser = acl_principal)]
+    #[arg(long, value_name = "NAME", value_parser = acl_principal)]
     principal: Option<String>,
     /// The client's IP address, instead of this machine's
     #[arg(long, value_name = "IP")]
@@ -71,7 +71,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
                 "chronikctl acl create --allow {} --operation {operation} --{resource}",
                 quoted(principal)
             );
-            // Only with --as are this command's credentials known to be an administrator's.
+            // Only with --principal are this command's credentials known to be an administrator's.
             let login = if args.principal.is_some() {
                 ""
             } else {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use chronik_admin::Code;
 use chronik_admin::v1::{AlterQuotaRequest, QuotaChanged, QuotaEntityPart};
-use clap::{ArgGroup, Subcommand};
+use clap::Subcommand;
 
 use super::{user_name, with_table};
 use crate::args::{Consent, rate};
@@ -17,6 +17,14 @@ use crate::session::Session;
 use crate::views::access::{describe_entity, format_quota};
 
 const LIST: &str = "chronikctl quota list";
+const QUOTAS: &str = "The limits, of which `none` removes one:
+producer_byte_rate=10MiB/s     bytes produced
+consumer_byte_rate=20MiB/s     bytes fetched
+request_percentage=50          percent of one thread
+controller_mutation_rate=10/s  partitions created or deleted
+connection_creation_rate=20/s  new connections of an IP
+max_connections=500            open connections of a user
+max_partitions=2000            partitions of a user's topics";
 const COLUMNS: [Column; 3] = [
     Column::text("entity"),
     Column::text("quota"),
@@ -25,9 +33,9 @@ const COLUMNS: [Column; 3] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
-    /// Sets quotas of a user, a client id, both, or an IP address; all but --max-partitions apply per node, and none removes one
+    /// Sets quotas of a user, a client id, both, or an IP address; all but max_partitions apply per node
     #[command(
-        after_help = "Examples:\n  chronikctl quota set --user alice --producer-byte-rate 10MiB/s --consumer-byte-rate 20MiB/s\n  chronikctl quota set --default-user --default-client-id --request-percentage 50\n  chronikctl quota set --ip 10.0.0.7 --connection-creation-rate 20/s\n  chronikctl quota set --default-user --max-connections 500 --max-partitions 2000\n  chronikctl quota set --user alice --producer-byte-rate none"
+        after_help = "Examples:\n  chronikctl quota set --user alice producer_byte_rate=10MiB/s consumer_byte_rate=20MiB/s\n  chronikctl quota set --default user,client-id request_percentage=50\n  chronikctl quota set --ip 10.0.0.7 connection_creation_rate=20/s\n  chronikctl quota set --default user max_connections=500 max_partitions=2000\n  chronikctl quota set --user alice producer_byte_rate=none"
     )]
     Set(SetArgs),
     /// Lists all quotas, or those of the entities that have the given parts
@@ -37,7 +45,7 @@ pub(crate) enum Quota {
     List(Entity),
     /// Removes all quotas of one entity
     #[command(
-        after_help = "Examples:\n  chronikctl quota delete --user alice --yes\n  chronikctl quota delete --default-ip"
+        after_help = "Examples:\n  chronikctl quota delete --user alice --yes\n  chronikctl quota delete --default ip"
     )]
     Delete(DeleteArgs),
 }
@@ -48,49 +56,23 @@ pub(crate) struct Entity {
     /// This user
     #[arg(long, value_name = "NAME", value_parser = user_name)]
     user: Option<String>,
-    /// Each user that has no quota of its own
-    #[arg(long, conflicts_with = "user")]
-    default_user: bool,
     /// This client id
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
-    /// Each client id that has no quota of its own
-    #[arg(long, conflicts_with = "client_id")]
-    default_client_id: bool,
     /// This IP address, which has only a connection creation rate
     #[arg(long, value_name = "IP")]
     ip: Option<IpAddr>,
-    /// Each IP address that has no quota of its own
-    #[arg(long, conflicts_with = "ip")]
-    default_ip: bool,
+    /// Each user, client id or IP address that has no quota of its own
+    #[arg(long = "default", value_name = "TYPE,..", value_delimiter = ',', value_parser = ["user", "client-id", "ip"])]
+    defaults: Vec<String>,
 }
 
 #[derive(Debug, clap::Args)]
-#[command(group = ArgGroup::new("limits").args(QUOTA_KEYS).required(true).multiple(true))]
 pub(crate) struct SetArgs {
     #[command(flatten)]
     entity: Entity,
-    /// Bytes produced per second, such as 10MiB/s
-    #[arg(long, value_name = "RATE", value_parser = byte_rate)]
-    producer_byte_rate: Option<Limit>,
-    /// Bytes fetched per second, such as 20MiB/s
-    #[arg(long, value_name = "RATE", value_parser = byte_rate)]
-    consumer_byte_rate: Option<Limit>,
-    /// Time spent on requests, in percent of one thread
-    #[arg(long, value_name = "PERCENT", value_parser = |text: &str| number(text, "%"))]
-    request_percentage: Option<Limit>,
-    /// Partitions created or deleted per second, such as 10/s
-    #[arg(long, value_name = "COUNT/s", value_parser = |text: &str| number(text, "/s"))]
-    controller_mutation_rate: Option<Limit>,
-    /// New connections per second from an IP address, such as 20/s
-    #[arg(long, value_name = "COUNT/s", value_parser = |text: &str| number(text, "/s"))]
-    connection_creation_rate: Option<Limit>,
-    /// Open connections of a user to each node
-    #[arg(long, value_name = "COUNT", value_parser = |text: &str| number(text, ""))]
-    max_connections: Option<Limit>,
-    /// Partitions of all topics that a user has created, in the whole cluster
-    #[arg(long, value_name = "COUNT", value_parser = |text: &str| number(text, ""))]
-    max_partitions: Option<Limit>,
+    #[arg(value_name = "QUOTA=LIMIT", required = true, value_parser = limit, help = QUOTAS)]
+    limits: Vec<Limit>,
     #[command(flatten)]
     consent: Consent,
 }
@@ -103,38 +85,44 @@ pub(crate) struct DeleteArgs {
     consent: Consent,
 }
 
-/// `None` removes the quota.
-#[derive(Clone, Copy, Debug)]
-struct Limit(Option<f64>);
+#[derive(Clone, Debug, PartialEq)]
+struct Limit {
+    key: String,
+    /// `None` removes the quota.
+    value: Option<f64>,
+}
 
 impl Entity {
-    fn parts(&self) -> Vec<QuotaEntityPart> {
-        let parts = [
-            ("user", self.user.clone(), self.default_user),
-            ("client-id", self.client_id.clone(), self.default_client_id),
-            (
-                "ip",
-                self.ip.map(|ip| ip.to_canonical().to_string()),
-                self.default_ip,
-            ),
+    fn parts(&self) -> Result<Vec<QuotaEntityPart>, Failure> {
+        let names = [
+            ("user", self.user.clone()),
+            ("client-id", self.client_id.clone()),
+            ("ip", self.ip.map(|ip| ip.to_canonical().to_string())),
         ];
 
-        let given = parts
-            .into_iter()
-            .filter(|(_, name, is_default)| name.is_some() || *is_default);
-        given
-            .map(|(entity_type, name, _)| QuotaEntityPart {
-                entity_type: entity_type.to_owned(),
-                name,
-            })
-            .collect()
+        let mut parts = Vec::new();
+        for (entity_type, name) in names {
+            let is_default = self.defaults.iter().any(|given| given == entity_type);
+            if is_default && name.is_some() {
+                return Err(Failure::usage(format!(
+                    "give either --{entity_type} or --default {entity_type}"
+                )));
+            }
+            if is_default || name.is_some() {
+                parts.push(QuotaEntityPart {
+                    entity_type: entity_type.to_owned(),
+                    name,
+                });
+            }
+        }
+        Ok(parts)
     }
 
     fn request(&self) -> Result<AlterQuotaRequest, Failure> {
-        let entity = self.parts();
+        let entity = self.parts()?;
         if entity.is_empty() {
             return Err(Failure::usage("the quota's entity is missing")
-                .hint("add --user, --client-id or --ip, or --default-user, --default-client-id or --default-ip"));
+                .hint("add --user, --client-id or --ip, or --default with user, client-id or ip"));
         }
         Ok(AlterQuotaRequest {
             entity,
@@ -159,7 +147,7 @@ pub(crate) async fn run(session: &Session, quota: &Quota) -> Result<Report, Fail
 
 async fn list(session: &Session, entity: &Entity) -> Result<Report, Failure> {
     let (cluster_id, mut list) = access::quotas(session).await?;
-    let wanted = entity.parts();
+    let wanted = entity.parts()?;
     list.quotas
         .retain(|quota| wanted.iter().all(|part| quota.entity.contains(part)));
 
@@ -184,21 +172,13 @@ async fn list(session: &Session, entity: &Entity) -> Result<Report, Failure> {
 
 async fn set(session: &Session, args: &SetArgs) -> Result<Report, Failure> {
     let mut request = args.entity.request()?;
-    let limits = [
-        args.producer_byte_rate,
-        args.consumer_byte_rate,
-        args.request_percentage,
-        args.controller_mutation_rate,
-        args.connection_creation_rate,
-        args.max_connections,
-        args.max_partitions,
-    ];
-
-    for (key, limit) in QUOTA_KEYS.into_iter().zip(limits) {
-        match limit {
-            Some(Limit(Some(value))) => _ = request.set.insert(key.to_owned(), value),
-            Some(Limit(None)) => request.remove.push(key.to_owned()),
-            None => {}
+    for Limit { key, value } in &args.limits {
+        if request.set.contains_key(key) || request.remove.contains(key) {
+            return Err(Failure::usage(format!("{key} is given twice")));
+        }
+        match value {
+            Some(value) => _ = request.set.insert(key.clone(), *value),
+            None => request.remove.push(key.clone()),
         }
     }
 
@@ -265,19 +245,36 @@ fn list_changes(changed: &QuotaChanged) -> Vec<Change> {
     changes
 }
 
-fn byte_rate(text: &str) -> Result<Limit, String> {
-    Ok(Limit(rate(text)?.0.map(|bytes| bytes as f64)))
+/// Parses `QUOTA=LIMIT`.
+fn limit(text: &str) -> Result<Limit, String> {
+    let (key, value) = text
+        .split_once('=')
+        .ok_or("expected QUOTA=LIMIT, such as producer_byte_rate=10MiB/s")?;
+    if !QUOTA_KEYS.contains(&key) {
+        return Err(format!("the quotas are {}", QUOTA_KEYS.join(", ")));
+    }
+
+    let value = match key {
+        "producer_byte_rate" | "consumer_byte_rate" => rate(value)?.0.map(|bytes| bytes as f64),
+        "request_percentage" => number(value, "%")?,
+        "controller_mutation_rate" | "connection_creation_rate" => number(value, "/s")?,
+        _ => number(value, "")?,
+    };
+    Ok(Limit {
+        key: key.to_owned(),
+        value,
+    })
 }
 
-/// A positive number, whose unit is optional.
-fn number(text: &str, unit: &str) -> Result<Limit, String> {
+/// A positive number, whose unit is optional, or `none`.
+fn number(text: &str, unit: &str) -> Result<Option<f64>, String> {
     if text.starts_with('+') {
         return Err(format!("{text:?} is relative; give the new limit itself"));
     }
 
     match text.strip_suffix(unit).unwrap_or(text).parse::<f64>() {
-        Ok(value) if value.is_finite() && value > 0.0 => Ok(Limit(Some(value))),
-        _ if text == "none" => Ok(Limit(None)),
+        Ok(value) if value.is_finite() && value > 0.0 => Ok(Some(value)),
+        _ if text == "none" => Ok(None),
         _ => Err(format!(
             "{text:?} is not a positive number; try 50{unit} or none"
         )),

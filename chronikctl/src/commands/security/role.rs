@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_admin::Override;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
     DeleteRoleRequest, RoleChanged, RoleList, RoleListRequest, SetRoleRequest,
@@ -9,7 +10,7 @@ use chronik_admin::v1::{
 use clap::Subcommand;
 
 use super::{name_of, principal, with_table};
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::Target;
 use crate::change::access::{Access, AccessChange};
 use crate::cluster::access::query;
@@ -39,6 +40,7 @@ pub(crate) enum Role {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct SetArgs {
     /// The principal; User: is optional
     #[arg(value_parser = principal)]
@@ -50,6 +52,7 @@ pub(crate) struct SetArgs {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct DeleteArgs {
     /// The principal; User: is optional
     #[arg(value_parser = principal)]

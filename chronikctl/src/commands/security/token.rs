@@ -50,7 +50,7 @@ pub(crate) struct CreateArgs {
     #[arg(long = "user", alias = "principal", value_name = "NAME", value_parser = principal)]
     principal: String,
     /// The token's lifetime, such as 90d; without it the token never expires
-    #[arg(long, value_name = "DURATION", value_parser = interval)]
+    #[arg(long, value_name = "TIME", value_parser = interval)]
     expires_in: Option<Duration>,
     #[command(flatten)]
     consent: Consent,

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use chronik_admin::Code;
 use chronik_admin::v1::{self, DeleteUserRequest, SetUserRequest};
+use chronik_admin::{Code, Override};
 use chronik_context::read_new_password;
 use chronik_security::Secret;
 use chronik_security::scram::{DEFAULT_ITERATIONS, Hash, SaltedPassword};
 use clap::Subcommand;
 
 use super::{USER_PREFIX, user_name, with_table};
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::access::AccessChange;
 use crate::change::{Target, Value};
 use crate::cluster::{access, clients};
@@ -60,6 +60,7 @@ pub(crate) struct SetArgs {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct DeleteArgs {
     /// The user's name
     #[arg(value_parser = user_name)]

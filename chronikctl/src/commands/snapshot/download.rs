@@ -23,7 +23,7 @@ pub(crate) struct Args {
     #[arg(value_parser = name::parse_stored)]
     snapshot: Name,
     /// Output file; by default one named after the snapshot in the current directory
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "save", value_name = "FILE")]
     to: Option<PathBuf>,
 }
 
@@ -50,7 +50,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if path.exists() {
         let message = format!("{} already exists", path.display());
         return Err(
-            Failure::new(Code::AlreadyExists, message).hint("choose another file with --to")
+            Failure::new(Code::AlreadyExists, message).hint("choose another file with --save")
         );
     }
 

@@ -20,9 +20,9 @@ pub(crate) use download::Downloaded;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
-    /// Snapshots the state of every node, or of one; records are not included
+    /// Snapshots the state of every node, or of one; records are not included, and `raft snapshot` takes a single Raft group
     #[command(
-        after_help = "Examples:\n  chronikctl snapshot create --yes\n  chronikctl snapshot create --node 2 --dry-run\n  chronikctl snapshot create --group meta --yes"
+        after_help = "Examples:\n  chronikctl snapshot create --yes\n  chronikctl snapshot create --node 2 --dry-run"
     )]
     Create(create::Args),
     /// Lists the snapshots of all nodes, and those in the bucket
@@ -42,7 +42,7 @@ pub(crate) enum Snapshot {
     Verify(server::SnapshotArgs),
     /// Copies a snapshot to this machine, from its node or else from the bucket
     #[command(
-        after_help = "Examples:\n  chronikctl snapshot download 2/1795287340123\n  chronikctl snapshot download 2/1795287340123 --to backup.snap"
+        after_help = "Examples:\n  chronikctl snapshot download 2/1795287340123\n  chronikctl snapshot download 2/1795287340123 --save backup.snap"
     )]
     Download(download::Args),
     /// Permanently deletes a snapshot, on its node and in the bucket
@@ -54,9 +54,9 @@ pub(crate) enum Snapshot {
 }
 
 const RESTORE: &str = "Examples:
-  chronikctl snapshot restore backup.snap --data-dir /var/lib/chronik --config chronik.toml
+  chronikctl snapshot restore backup.snap --data-dir /var/lib/chronik --node-config chronik.toml
   chronikctl snapshot restore backup.snap --data-dir ./data --node 2 --peers 1@a:9192,2@b:9192,3@c:9192 --dry-run
-  chronikctl snapshot restore s3://logs/CLUSTERID/HISTORYID/snapshots --data-dir /var/lib/chronik --config chronik.toml
+  chronikctl snapshot restore s3://logs/CLUSTERID/HISTORYID/snapshots --data-dir /var/lib/chronik --node-config chronik.toml
   chronikctl snapshot restore one.snap two.snap --data-dir ./data --node 1 --new-cluster";
 
 pub(crate) async fn run(session: &Session, snapshot: &Snapshot) -> Result<Report, Failure> {
@@ -69,9 +69,4 @@ pub(crate) async fn run(session: &Session, snapshot: &Snapshot) -> Result<Report
         Snapshot::Delete(args) => delete::run(session, args).await,
         Snapshot::Restore(args) => restore::run(session, args).await,
     }
-}
-
-/// Whether the command is read-only and can therefore be repeated.
-pub(crate) fn is_read(snapshot: &Snapshot) -> bool {
-    matches!(snapshot, Snapshot::List(_) | Snapshot::Inspect(_))
 }

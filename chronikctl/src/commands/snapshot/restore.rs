@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use chronik_admin::FindingCode;
 use chronik_admin::v1::Restoration;
+use chronik_admin::{CheckCode, FindingCode};
 
 use super::server;
 use crate::args::Consent;
@@ -22,7 +22,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// The node's configuration
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "node-config", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Node ID, if no configuration sets it
     #[arg(long, value_name = "NODE", required_unless_present = "config")]
@@ -60,10 +60,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             bytes(file.bytes),
             file.node_id
         );
-        plan.check("SNAPSHOT_DAMAGED", true, message);
+        plan.check(CheckCode::SnapshotDamaged, true, message);
     }
 
-    plan.check("DIRECTORY_NOT_EMPTY", true, format!("{directory} is empty"));
+    plan.check(
+        CheckCode::DirectoryNotEmpty,
+        true,
+        format!("{directory} is empty"),
+    );
     plan.changes.extend(planned.changes.iter().cloned());
     let act = async { Ok(render(&args.restore(session, None).await?)) };
     change::execute(session, &args.consent, plan, act).await

@@ -28,7 +28,7 @@ pub(crate) struct SnapshotArgs {
     #[arg(value_parser = name::parse)]
     pub(super) snapshot: Name,
     /// A node's configuration, whose `[object_store]` has the endpoint and the credentials for a bucket address
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "node-config", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     program: Program,

@@ -21,7 +21,7 @@ pub(crate) enum Storage {
     Status(status::Args),
     /// Verifies the files on disk now; the nodes repair the damage that they find
     #[command(
-        after_help = "Examples:\n  chronikctl storage scrub --wait\n  chronikctl storage scrub --node 2 --yes\n  chronikctl storage scrub --partition orders/3 --wait=10m\n  chronikctl storage scrub --cancel"
+        after_help = "Examples:\n  chronikctl storage scrub --within 24h\n  chronikctl storage scrub --node 2 --yes\n  chronikctl storage scrub --topic orders --partition 3 --within 10m\n  chronikctl storage scrub --cancel"
     )]
     Scrub(scrub::Args),
     /// Gives up the damaged records of a partition that no replica can supply, so that consumers go on

@@ -20,17 +20,16 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NODE")]
     node: Option<u64>,
     /// Only the WAL and the cold files of this topic, on the nodes that have it
-    #[arg(long, value_name = "TOPIC", conflicts_with = "partition")]
+    #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
-    /// The same for one partition
-    #[arg(long, value_name = "TOPIC/PARTITION")]
-    partition: Option<String>,
+    /// Only this partition of the topic
+    #[arg(long, value_name = "NUMBER", requires = "topic")]
+    partition: Option<u32>,
     /// Wait for the scrub and its repairs, for at most this long; exits 10 if damage remains
-    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true,
-          default_missing_value = "24h", value_parser = duration)]
-    wait: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    within: Option<Duration>,
     /// Cancel the running scrubs, scheduled ones included
-    #[arg(long, conflicts_with_all = ["topic", "partition", "wait"])]
+    #[arg(long, conflicts_with_all = ["topic", "partition", "within"])]
     cancel: bool,
     #[command(flatten)]
     consent: Consent,
@@ -41,12 +40,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut request = ScrubRequest {
         node_id: args.node,
-        topic: args.topic.clone().unwrap_or_default(),
-        group: args.partition.clone().unwrap_or_default(),
         cancel: args.cancel,
         dry_run: true,
         ..ScrubRequest::default()
     };
+    if args.partition.is_some() {
+        request.group = name_scope(args).unwrap_or_default();
+    } else {
+        request.topic = name_scope(args).unwrap_or_default();
+    }
 
     let dry_run = |client: Client| {
         let request = request.clone();
@@ -65,7 +67,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let act = async {
         let begun = submit(&client, request).await?;
-        match args.wait {
+        match args.within {
             Some(within) => Ok(judge(&begun, &watch(session, &begun, within).await?)),
             None => Ok(confirm(&begun, args.cancel)),
         }
@@ -73,9 +75,17 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     change::execute(session, &args.consent, plan, act).await
 }
 
+/// The topic, or `TOPIC/PARTITION`.
+fn name_scope(args: &Args) -> Option<String> {
+    let topic = args.topic.as_ref()?;
+    Some(match args.partition {
+        Some(partition) => format!("{topic}/{partition}"),
+        None => topic.clone(),
+    })
+}
+
 fn plan(session: &Session, args: &Args, planned: &StorageStatus) -> Plan {
-    let scope = args.topic.as_ref().or(args.partition.as_ref());
-    let (action, change) = match (args.cancel, scope) {
+    let (action, change) = match (args.cancel, name_scope(args)) {
         (true, _) => (
             "cancel the scrub".to_owned(),
             "scrubs no more until its next scheduled pass".to_owned(),

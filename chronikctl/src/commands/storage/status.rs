@@ -1,5 +1,7 @@
 //! `chronikctl storage status`: a row for each node, and one for each damaged range with the next step.
 
+use std::collections::BTreeSet;
+
 use chronik_admin::client::Client;
 use chronik_admin::v1::{
     DamagedRange, NodeStorage, ScrubPass, ScrubStatus, StorageStatus, StorageStatusRequest,
@@ -19,10 +21,11 @@ pub(crate) struct Args {
     node: Option<u64>,
 }
 
-const NODE_COLUMNS: [Column; 14] = [
+const NODE_COLUMNS: [Column; 15] = [
     Column::number("node"),
     Column::number("wal"),
     Column::number("dead"),
+    Column::number("oldest-deleted"),
     Column::number("window").wide(),
     Column::number("index").wide(),
     Column::number("to-move"),
@@ -86,6 +89,10 @@ pub(super) fn render(status: &StorageStatus) -> Report {
         let notes = notes.map(|note| (Tone::Warn, format!("node {}: {note}", node.node_id)));
         report.footers.extend(notes);
     }
+    let exemptions = describe_exemptions(status).into_iter();
+    report
+        .footers
+        .extend(exemptions.map(|note| (Tone::Plain, note)));
 
     let ranges = status.nodes.iter().map(count_damage).sum();
     let headline = match ranges {
@@ -135,6 +142,7 @@ fn node_row(node: &NodeStorage) -> Vec<Cell> {
         node.node_id.into(),
         bytes(node.wal_bytes).into(),
         bytes(node.wal_dead_bytes).into(),
+        Cell::maybe(node.oldest_deletion_age_ms.map(duration_ms)),
         bytes(node.wal_keep_bytes).into(),
         format!(
             "{} of {}",
@@ -190,13 +198,35 @@ fn damage_row(node: u64, group: &str, range: DamagedRange) -> Vec<Cell> {
     ]
 }
 
+/// Names the places that may hold deleted records beyond the erasure deadline.
+fn describe_exemptions(status: &StorageStatus) -> Vec<String> {
+    let mut notes = Vec::new();
+    let mut buckets = BTreeSet::new();
+    for node in &status.nodes {
+        buckets.extend(node.bucket_url.as_deref());
+        for directory in &node.set_aside_directories {
+            notes.push(format!(
+                "node {}: deleted records are not erased from {directory}, which was set aside",
+                node.node_id
+            ));
+        }
+    }
+
+    for bucket in buckets {
+        notes.push(format!(
+            "the erasure deadline does not cover backups and tiered records in {bucket}; see chronikctl backup list"
+        ));
+    }
+    notes
+}
+
 /// Says what keeps a node from moving data to cold files and to the bucket, and what follows from that.
 fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
     let mut notes = Vec::new();
 
     if let Some(group) = &node.pinned_by {
         notes.push(format!(
-            "uncommitted or damaged entries keep {} in the WAL; see chronikctl raft status --group {group}",
+            "uncommitted or damaged entries keep {} in the WAL; see chronikctl raft status {group}",
             plural(node.pinned_segments, "segment")
         ));
     }
@@ -205,6 +235,16 @@ fn describe_obstacles(node: &NodeStorage) -> Vec<String> {
         notes.push(format!(
             "moves to cold files do not keep up, so producers are slowed to {}/s",
             bytes(limit)
+        ));
+    }
+
+    if node
+        .oldest_deletion_age_ms
+        .is_some_and(|age_ms| age_ms > node.erase_within_ms)
+    {
+        notes.push(format!(
+            "deleted records are still on the disk after the deadline of {}; see chronikctl doctor",
+            duration_ms(node.erase_within_ms)
         ));
     }
 

@@ -32,7 +32,7 @@ pub(super) struct Args {
     #[arg(long, alias = "principal", value_name = "NAME")]
     pub(super) user: Option<String>,
     /// Only the clients of this node
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "NODE")]
     pub(super) node: Option<NodeId>,
     #[command(flatten)]
     pub(super) selection: Selection,
@@ -272,17 +272,17 @@ fn suggest_quota(row: &ClientRow, args: &Args) -> Option<(Tone, String)> {
     let rates = row.per_second.unwrap_or_default();
     let mut entity = quota_flags(row, args.by);
     let limit = match args.sort.unwrap_or(Order::Bytes) {
-        Order::In if rates.bytes_in > 0.0 => "--producer-byte-rate RATE",
+        Order::In if rates.bytes_in > 0.0 => "producer_byte_rate=RATE",
         Order::Bytes | Order::Records if rates.bytes_in > rates.bytes_out => {
-            "--producer-byte-rate RATE"
+            "producer_byte_rate=RATE"
         }
         Order::Bytes | Order::Records | Order::Out if rates.bytes_out > 0.0 => {
-            "--consumer-byte-rate RATE"
+            "consumer_byte_rate=RATE"
         }
-        Order::Requests | Order::Batches => "--request-percentage PERCENT",
+        Order::Requests | Order::Batches => "request_percentage=PERCENT",
         Order::Connects => {
             entity = vec![format!("--ip={}", row.host.as_ref()?)];
-            "--connection-creation-rate COUNT/s"
+            "connection_creation_rate=COUNT/s"
         }
         _ => return None,
     };

@@ -31,16 +31,10 @@ pub(crate) struct Args {
     )]
     topic_flag: Option<String>,
     /// Only these partitions
-    #[arg(
-        short,
-        long,
-        alias = "partition",
-        value_name = "NUMBER,..",
-        value_delimiter = ','
-    )]
+    #[arg(long = "partition", value_name = "NUMBER,..", value_delimiter = ',')]
     partitions: Vec<i32>,
     /// How far back to look at most; on a busy topic, the limit of 32 MiB ends the sample earlier
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = args::duration)]
+    #[arg(long = "since", value_name = "TIME", default_value = "1h", value_parser = args::duration)]
     over: Duration,
     /// How long to read at most
     #[arg(long = "for", value_name = "TIME", default_value = "10s", value_parser = args::duration)]
@@ -190,7 +184,7 @@ fn render(cluster_id: &str, top: &TopKeys) -> Report {
     }
     report.headlines.push((Tone::Strong, headline));
     if top.records == 0 {
-        let line = "--over 7d looks further back, by the records' own timestamps; --for 1m allows more time";
+        let line = "--since 7d looks further back, by the records' own timestamps; --for 1m allows more time";
         report.footers.push((Tone::Dim, line.to_owned()));
         return report;
     }

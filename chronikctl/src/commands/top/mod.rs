@@ -1,11 +1,9 @@
 //! `chronikctl top`: who and what is busiest right now.
 
 mod clients;
-mod groups;
 mod keys;
 mod members;
 mod partitions;
-mod topics;
 
 use clap::Subcommand;
 
@@ -15,10 +13,8 @@ use crate::output::{Cell, Report, Tone, plural};
 use crate::session::Session;
 
 pub(crate) use clients::TopClients;
-pub(crate) use groups::TopGroups;
 pub(crate) use keys::TopKeys;
 pub(crate) use partitions::TopPartitions;
-pub(crate) use topics::TopTopics;
 
 const DEFAULT_LIMIT: u32 = 20;
 
@@ -38,28 +34,16 @@ enum Subject {
         after_help = "Examples:\n  chronikctl top clients -w\n  chronikctl top clients --topic orders --sort in    # who produces to this topic\n  chronikctl top clients --by principal\n  chronikctl top clients --by software\n  chronikctl top clients --sort errors -o wide"
     )]
     Clients(clients::Args),
-    /// Shows the topics with the most traffic
-    #[command(
-        alias = "topic",
-        after_help = "Examples:\n  chronikctl top topics -w\n  chronikctl top topics --sort in --sample 10s"
-    )]
-    Topics(topics::Args),
     /// Shows hot partitions, and how far each is above the mean of its topic
     #[command(
         alias = "partition",
         after_help = "Examples:\n  chronikctl top partitions\n  chronikctl top partitions --topic orders --sample 10s\n  chronikctl top partitions --node 2 --sort size"
     )]
     Partitions(partitions::Args),
-    /// Shows the consumer groups that lag most, or that consume most
-    #[command(
-        alias = "group",
-        after_help = "Examples:\n  chronikctl top groups -w\n  chronikctl top groups --topic orders --sort consumed"
-    )]
-    Groups(groups::Args),
     /// Finds hot keys by reading a sample of a topic's recent records
     #[command(
         alias = "key",
-        after_help = "Examples:\n  chronikctl top keys orders\n  chronikctl top keys orders -p 3 --over 5m --sort bytes"
+        after_help = "Examples:\n  chronikctl top keys orders\n  chronikctl top keys orders --partition 3 --since 5m --sort bytes"
     )]
     Keys(Box<keys::Args>),
 }
@@ -129,10 +113,8 @@ pub(crate) async fn run(session: &Session, top: &Top) -> Result<Report, Failure>
 
     match subject {
         Subject::Clients(args) => Box::pin(clients::run(session, args)).await,
-        Subject::Topics(args) => Box::pin(topics::run(session, args)).await,
         Subject::Partitions(args) => Box::pin(partitions::run(session, args)).await,
         Subject::Keys(args) => Box::pin(keys::run(session, args)).await,
-        Subject::Groups(args) => Box::pin(groups::run(session, args)).await,
     }
 }
 

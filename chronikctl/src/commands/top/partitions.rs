@@ -20,7 +20,7 @@ pub(super) struct Args {
     #[arg(long, value_enum, value_name = "COLUMN", default_value = "records")]
     sort: Order,
     /// Only the partitions that this node leads
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "NODE")]
     node: Option<NodeId>,
     #[command(flatten)]
     selection: Selection,

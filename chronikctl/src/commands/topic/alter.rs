@@ -1,6 +1,8 @@
 //! `chronikctl topic alter`: changes a topic's settings.
 
-use crate::args::Consent;
+use chronik_admin::Override;
+
+use crate::args::{Consent, override_flags};
 use crate::change::configs::{Changes, change, setting};
 use crate::cluster::configs::Resource;
 use crate::exit::Failure;
@@ -8,6 +10,7 @@ use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::AcceptDataLoss]))]
 pub(crate) struct Args {
     /// The topic
     topic: String,

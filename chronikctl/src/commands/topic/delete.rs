@@ -1,10 +1,10 @@
 //! `chronikctl topic delete`: shows what will be lost, then deletes topics.
 
-use chronik_admin::Code;
+use chronik_admin::{Code, Override};
 use regex_lite::Regex;
 
 use super::begin;
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change;
 use crate::change::deletion::{Deletion, check_hash};
 use crate::change::items::items;
@@ -15,12 +15,13 @@ use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct Args {
     /// The topics
     #[arg(value_name = "TOPIC", required_unless_present = "regex")]
     topics: Vec<String>,
     /// Delete all topics whose names match; requires the hash that --dry-run prints
-    #[arg(long, value_name = "RE", conflicts_with = "topics")]
+    #[arg(long, value_name = "REGEX", conflicts_with = "topics")]
     regex: Option<String>,
     /// Hash of exactly the topics that --dry-run listed
     #[arg(long, value_name = "HASH", requires = "regex")]

@@ -1,27 +1,42 @@
 //! `chronikctl topic list`: prints a row for each topic, with its health, size and traffic.
 
-use std::cmp::Reverse;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::{self, Cluster, Part, Topic, Want};
+use crate::args::interval;
+use crate::cluster::kafka::inflow;
+use crate::cluster::{self, Cluster, Part, Reading, Topic, Want};
 use crate::exit::Failure;
-use crate::output::{Cell, Column, Printer, Report, Rows, Table, Tone, bytes, note};
+use crate::output::{
+    Cell, Column, Format, Printer, Report, Rows, Table, Tone, bytes, note, plural, quoted,
+};
+use crate::pattern::Pattern;
 use crate::session::Session;
-use crate::views::figures::{Figures, Sampling, report_gaps, require_bytes_out};
+use crate::views::figures::{Figures, report_gaps};
 use crate::views::reading::{cell, rounded};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Include internal topics
+    /// Only topics with such a name, where * is any text
+    #[arg(value_parser = Pattern::parse)]
+    pattern: Option<Pattern>,
+    /// Include internal topics; a pattern does so too
     #[arg(long)]
-    internal: bool,
+    all: bool,
     /// The order of the rows
-    #[arg(long, value_enum, default_value = "name")]
+    #[arg(long, value_enum, value_name = "COLUMN", default_value = "name")]
     sort: Order,
-    #[command(flatten)]
-    sampling: Sampling,
+    /// Show at most this many topics
+    #[arg(short = 'n', long, value_name = "COUNT")]
+    limit: Option<usize>,
+    /// Rates are means over this past time; they go by the timestamps of the records, and only bytes out are sampled, for a second
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = interval)]
+    since: Duration,
+    /// Instead, measure all rates from now on; this also counts records with old timestamps
+    #[arg(long, value_name = "TIME", value_parser = interval, conflicts_with = "since")]
+    sample: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -31,6 +46,7 @@ enum Order {
     /// The largest topic first
     Size,
     /// The busiest topic first: most records produced per second
+    #[value(alias = "records")]
     Rate,
     /// Most bytes produced per second first
     In,
@@ -54,6 +70,8 @@ struct TopicSummary {
     under_replicated: usize,
     /// Number of partitions with a lagging replica. Absent without an admin API.
     lagging: Option<usize>,
+    /// Its share, from 0 to 1, of what the topics are sorted by. Absent if that is the name, or zero in all topics.
+    share: Option<f64>,
     #[serde(flatten)]
     figures: Figures,
 }
@@ -61,29 +79,40 @@ struct TopicSummary {
 const HEALTH: &str = "health";
 const LAGGING: &str = "replica-lagging";
 const SIZE: &str = "size";
-const RATES: [&str; 3] = ["records/s", "in/s", "out/s"];
+const SHARE: &str = "share";
+const RECORDS_IN: &str = "records/s";
+const BYTES_IN: &str = "in/s";
+const BYTES_OUT: &str = "out/s";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
-    let cluster = cluster::load(session, &want(&session.settings.printer, args)).await?;
-    let topics = cluster
-        .topics
-        .iter()
-        .filter(|topic| args.internal || !topic.is_internal);
-    let mut topics: Vec<&Topic> = topics.collect();
-    topics.sort_by_key(|topic| {
-        Reverse(match args.sort {
-            Order::Name => None,
-            Order::Size => topic.size_bytes.get(),
-            Order::Rate => rounded(topic.rates.records_in).get(),
-            Order::In => rounded(topic.rates.bytes_in).get(),
-            Order::Out => rounded(topic.rates.bytes_out).get(),
-        })
+    let cluster = Box::pin(load(session, args)).await?;
+    if args.sort == Order::Out && cluster.admin.is_none() {
+        return Err(Failure::not_offered(
+            "--sort out needs Chronik's admin API: the Kafka protocol does not tell bytes out",
+        ));
+    }
+
+    // The sort is stable, so equal topics stay in alphabetical order. Those with an unknown figure come last.
+    let mut topics: Vec<&Topic> = cluster.topics.iter().collect();
+    topics.sort_by(|first, second| {
+        let first = weigh(first, args.sort).unwrap_or(-1.0);
+        let second = weigh(second, args.sort).unwrap_or(-1.0);
+        second.total_cmp(&first)
     });
+    let total: f64 = topics
+        .iter()
+        .filter_map(|topic| weigh(topic, args.sort))
+        .sum();
+    topics.truncate(args.limit.unwrap_or(usize::MAX));
 
     let mut table = Table::new(&table_columns(args.sort));
     let mut summaries = Vec::new();
-    for topic in topics {
-        let summary = summarize(&cluster, topic);
+    for topic in &topics {
+        let share = match weigh(topic, args.sort) {
+            Some(weight) if total > 0.0 => Some(weight / total),
+            _ => None,
+        };
+        let summary = summarize(&cluster, topic, share);
         table.row(vec![
             topic.name.as_str().into(),
             health(&summary),
@@ -93,49 +122,116 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             cell(rounded(topic.rates.records_in)),
             cell(rounded(topic.rates.bytes_in).map(bytes)),
             cell(rounded(topic.rates.bytes_out).map(bytes)),
+            Cell::maybe(share.map(|share| format!("{:.0}%", share * 100.0))),
             problem_count(summary.leaderless),
             problem_count(summary.under_replicated),
             summary.lagging.map_or_else(Cell::none, problem_count),
         ]);
         summaries.push(summary);
     }
-    if args.sort == Order::Out {
-        require_bytes_out(&cluster)?;
-    }
     if cluster.admin.is_none() {
-        table.hide(&[RATES[2], LAGGING]);
+        table.hide(&[BYTES_OUT, LAGGING]);
+    }
+    if args.sort == Order::Name {
+        table.hide(&[SHARE]);
     }
 
-    if summaries.is_empty() {
-        note("no topics");
+    if cluster.topics.is_empty() {
+        match &args.pattern {
+            Some(pattern) => note(&format!(
+                "no topic matches {}; * stands for any text",
+                pattern.text()
+            )),
+            None => note("no topics"),
+        }
     }
     let mut report = Report::of("TopicList", &cluster.id, &TopicList { topics: summaries });
     report.rows = Rows::Field("topics");
     report.tables.push(table);
+    report.footers = list_footers(args, &topics, cluster.topics.len());
     report_gaps(&mut report, &cluster);
     Ok(report)
 }
 
-/// Asks only for what is shown or sorted by.
-fn want(printer: &Printer, args: &Args) -> Want {
+/// Loads only the selected topics' figures that are shown or sorted by.
+async fn load(session: &Session, args: &Args) -> Result<Cluster, Failure> {
+    let printer = &session.settings.printer;
+    let needs_inflow = matches!(args.sort, Order::Rate | Order::In)
+        || printer.shows(RECORDS_IN)
+        || printer.shows(BYTES_IN);
+    let needs_outflow = args.sort == Order::Out || shows_bytes_out(printer);
+
     let mut want = Want::of(&[Part::Topics]);
-    want.sample = args.sampling.sample;
     if printer.shows(HEALTH) || printer.shows(LAGGING) {
         want.parts.insert(Part::ReplicaLag);
     }
-    if args.sort == Order::Size || printer.shows(SIZE) {
+    if needs_inflow || args.sort == Order::Size || printer.shows(SIZE) {
         want.parts.insert(Part::Sizes);
     }
-    if !matches!(args.sort, Order::Name | Order::Size)
-        || RATES.iter().any(|rate| printer.shows(rate))
-    {
+    if let Some(sample) = args.sample {
+        // With the nodes, the admin API is the only source. It needs no ACLs, and wakes no hibernating partition.
+        want.parts.extend([Part::Nodes, Part::Rates]);
+        want.sample = sample;
+    } else if needs_outflow && session.has_admin().await {
         want.parts.insert(Part::Rates);
     }
-    want
+
+    let mut cluster = cluster::load(session, &want).await?;
+    cluster.topics.retain(|topic| match &args.pattern {
+        Some(pattern) => pattern.matches(&topic.name),
+        None => args.all || !topic.is_internal,
+    });
+    if needs_inflow && args.sample.is_none() && !cluster.topics.is_empty() {
+        inflow::load_mean_rates(session, &mut cluster, args.since).await;
+    }
+    Ok(cluster)
+}
+
+/// The default table leaves the column out, and so does not wait for a sample.
+fn shows_bytes_out(printer: &Printer) -> bool {
+    let is_default_table = printer.format == Format::Table && printer.columns.is_empty();
+    !is_default_table && printer.shows(BYTES_OUT)
+}
+
+/// The figure that a topic is sorted by.
+fn weigh(topic: &Topic, order: Order) -> Option<f64> {
+    let weight: Reading<f64> = match order {
+        Order::Name => return None,
+        Order::Size => topic.size_bytes.map(|size| size as f64),
+        Order::Rate => topic.rates.records_in,
+        Order::In => topic.rates.bytes_in,
+        Order::Out => topic.rates.bytes_out,
+    };
+    weight.get()
+}
+
+fn list_footers(args: &Args, shown: &[&Topic], selected: usize) -> Vec<(Tone, String)> {
+    let Some(first) = shown.first() else {
+        return Vec::new();
+    };
+
+    let mut lines = Vec::new();
+    if shown.len() < selected {
+        let topics = plural(selected as u64, "topic");
+        lines.push(format!("{} of {topics}; -n shows more", shown.len()));
+    }
+    if args.sample.is_none() {
+        lines.push(format!(
+            "writes are means over the last {}, by timestamp; --sample TIME measures now",
+            humantime::format_duration(args.since)
+        ));
+    }
+    if matches!(args.sort, Order::Rate | Order::In | Order::Out) {
+        lines.push(format!(
+            "who uses the first: chronikctl top clients --topic={}",
+            quoted(&first.name)
+        ));
+    }
+    lines.into_iter().map(|line| (Tone::Dim, line)).collect()
 }
 
 /// The default columns fit a terminal of 80; health comes first so that a long name does not push it out.
-fn table_columns(sort: Order) -> [Column; 11] {
+fn table_columns(sort: Order) -> [Column; 12] {
     let byte_rate = |name: &'static str, order: Order| {
         if sort == order {
             Column::number(name)
@@ -149,9 +245,10 @@ fn table_columns(sort: Order) -> [Column; 11] {
         Column::number("partitions"),
         Column::number("replicas").wide(),
         Column::number(SIZE),
-        Column::number(RATES[0]),
-        byte_rate(RATES[1], Order::In),
-        byte_rate(RATES[2], Order::Out),
+        Column::number(RECORDS_IN),
+        byte_rate(BYTES_IN, Order::In),
+        byte_rate(BYTES_OUT, Order::Out),
+        Column::number(SHARE).wide(),
         Column::number("leaderless").wide(),
         Column::number("under-replicated").wide(),
         Column::number(LAGGING).wide(),
@@ -190,7 +287,7 @@ fn count_lagging(cluster: &Cluster, topic: &Topic) -> Option<usize> {
     Some(lagging.count())
 }
 
-fn summarize(cluster: &Cluster, topic: &Topic) -> TopicSummary {
+fn summarize(cluster: &Cluster, topic: &Topic, share: Option<f64>) -> TopicSummary {
     TopicSummary {
         name: topic.name.clone(),
         internal: topic.is_internal,
@@ -199,6 +296,7 @@ fn summarize(cluster: &Cluster, topic: &Topic) -> TopicSummary {
         leaderless: topic.leaderless(),
         under_replicated: topic.under_replicated(),
         lagging: count_lagging(cluster, topic),
+        share,
         figures: Figures::of(topic),
     }
 }

@@ -24,9 +24,9 @@ pub(crate) use trim::Trimmed;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Topic {
-    /// Lists all topics with their health, size and traffic; --sort finds the largest or the busiest
+    /// Lists topics with their health, size and traffic; --sort finds the largest or the busiest
     #[command(
-        after_help = "Examples:\n  chronikctl topic list\n  chronikctl topic list --sort size    # the largest topic first\n  chronikctl topic list --sort rate    # the busiest topic first\n  chronikctl topic list -o tsv --columns topic --no-headers"
+        after_help = "Examples:\n  chronikctl topic list 'shop.*'\n  chronikctl topic list --sort size    # the largest topic first\n  chronikctl topic list --sort rate -n 10    # the busiest topics\n  chronikctl topic list --sort in --sample 2s -w    # live rates\n  chronikctl topic list -o tsv --columns topic --no-headers"
     )]
     List(list::Args),
     /// Shows a topic's size, traffic, partitions, offsets and settings, and its producers and consumer groups

@@ -1,8 +1,9 @@
 //! `chronikctl topic set-replication-factor`: adds or removes replicas, as one throttled operation.
 
+use chronik_admin::Override;
 use chronik_admin::v1::Limit;
 
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::mover::Request;
 use crate::change::operation::{self, ThrottleArgs, WaitOptions};
 use crate::cluster::placement;
@@ -17,6 +18,7 @@ const DEFAULT_BYTES_PER_SECOND: u64 = 50 << 20;
 #[command(mut_arg("throttle", |arg| arg.help(
     "Maximum bytes per second that each node sends, or none; by default the cluster's throttle, or else 50MiB/s"
 )))]
+#[command(args = override_flags(&[Override::ChecksWarn, Override::ForceUnsafe]))]
 pub(crate) struct Args {
     /// Topic name
     #[arg(required_unless_present = "all")]

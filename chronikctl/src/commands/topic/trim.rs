@@ -26,7 +26,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "POSITION", value_parser = LogPosition::parse)]
     before: LogPosition,
     /// Only this partition
-    #[arg(short, long, value_name = "NUMBER")]
+    #[arg(long, value_name = "NUMBER")]
     partition: Option<i32>,
     #[command(flatten)]
     consent: Consent,

@@ -1,8 +1,8 @@
 //! `chronikctl txn abort`: has the coordinator abort an open transaction, and waits for its markers.
 
-use chronik_admin::Code;
+use chronik_admin::{CheckCode, Code, Override};
 
-use crate::args::{Consent, partition};
+use crate::args::{Consent, override_flags, partition};
 use crate::change::items::{Item, items};
 use crate::change::transactions::{abort, abort_hanging};
 use crate::change::{self, Plan, Target};
@@ -13,6 +13,7 @@ use crate::output::{Report, duration_ms, escape, operand, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct Args {
     /// The transactional id
     #[arg(required_unless_present = "hanging")]
@@ -110,7 +111,7 @@ async fn abort_in_partition(
             let message = format!(
                 "producer {producer_id} has written in the last 15 minutes, so its transaction may still end by itself"
             );
-            plan.check("PRODUCER_ACTIVE", false, message);
+            plan.check(CheckCode::ProducerActive, false, message);
         }
 
         let start = producer.transaction_start_offset.unwrap_or_default();

@@ -1,5 +1,6 @@
 //! `chronikctl upgrade finalize`: raises the cluster's feature level, which ends the possibility of a rollback.
 
+use chronik_admin::CheckCode;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, FinalizeUpgradeRequest, UpgradeFinalized};
 
@@ -13,7 +14,7 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The new feature level; by default the highest that any node supports
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     level: Option<u16>,
     #[command(flatten)]
     consent: Consent,
@@ -41,7 +42,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let current = finalize(&client, request(true)).await?.previous_level;
     if level > current {
         let message = format!("every node is up and supports level {level}");
-        plan.check("UPGRADE_BLOCKED", true, message);
+        plan.check(CheckCode::UpgradeBlocked, true, message);
         plan.write(Target::FeatureLevel, i64::from(current), i64::from(level));
         if level == status.target_level {
             for feature in &status.pending_features {

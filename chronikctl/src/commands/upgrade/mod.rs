@@ -18,7 +18,7 @@ pub(crate) enum Upgrade {
     Status,
     /// Raises the feature level once every node is upgraded; afterwards there is no rollback
     #[command(
-        after_help = "Examples:\n  chronikctl upgrade finalize --dry-run\n  chronikctl upgrade finalize --level 2 --yes"
+        after_help = "Examples:\n  chronikctl upgrade finalize --dry-run\n  chronikctl upgrade finalize 2 --yes"
     )]
     Finalize(finalize::Args),
 }

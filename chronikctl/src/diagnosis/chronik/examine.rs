@@ -82,6 +82,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Finding> {
         FindingCode::MinIsrTooHigh,
         FindingCode::SnapshotUploadFailed,
         FindingCode::BackupOverdue,
+        FindingCode::BackupPartial,
         FindingCode::BackupUnreadable,
         FindingCode::BucketNotShared,
         FindingCode::BucketUnreadable,
@@ -91,6 +92,7 @@ fn check_nodes(evidence: &Evidence, outage: &mut Outage) -> Vec<Finding> {
         FindingCode::DeletionsPaused,
         FindingCode::PoolNearlyFull,
         FindingCode::ObjectsLost,
+        FindingCode::ErasureOverdue,
         FindingCode::ReplicasDiscarded,
         FindingCode::ReplicasIncomplete,
         FindingCode::Restoring,
@@ -189,6 +191,8 @@ fn check_raft_groups(of: &Evidence, outage: &mut Outage) -> Vec<Finding> {
                 FindingCode::Lagging => {
                     is_explained && group.has_problem(FindingCode::UnderReplicated)
                 }
+                // The warning of the nodes says the same, with the reason.
+                FindingCode::ReplicasIncomplete => true,
                 _ => false,
             };
             if !is_implied {
@@ -308,8 +312,9 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Finding> {
     let third = rows.find(|row| row.reachable && !row.drained && !is_replica(row.node_id));
     let next = third.map(|row| {
         format!(
-            "chronikctl raft member add {} --group={}",
-            row.node_id, first.name
+            "chronikctl raft member add {} {}",
+            operand(&first.name),
+            row.node_id
         )
     });
 
@@ -371,7 +376,7 @@ fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Finding> {
         duration_ms(since_ms)
     );
     let cause = Finding::new(FindingCode::StaleTerm, message).with([newest, known]);
-    Some(cause.next(format!("chronikctl raft status --group={name}")))
+    Some(cause.next(format!("chronikctl raft status {}", operand(name))))
 }
 
 /// Checks that entries committed in the first sample are in the leader's log in the second, if the leader is unchanged.
@@ -472,7 +477,7 @@ fn check_elections(of: &Evidence) -> Vec<Finding> {
     });
     debug_assert!(!times.is_empty());
     let cause = Finding::new(FindingCode::ElectionStorm, message).with(shown);
-    vec![cause.next(format!("chronikctl raft history --group={first}"))]
+    vec![cause.next(format!("chronikctl raft history {}", operand(first)))]
 }
 
 fn check_clocks(of: &Evidence) -> Vec<Finding> {
@@ -481,7 +486,7 @@ fn check_clocks(of: &Evidence) -> Vec<Finding> {
         return Vec::new();
     }
     let cause = Finding::new(FindingCode::ClockSkew, message);
-    vec![cause.next("chronikctl status --extra")]
+    vec![cause.next("chronikctl status --all")]
 }
 
 fn check_configs(of: &Evidence) -> Vec<Finding> {
@@ -552,7 +557,7 @@ fn check_versions(of: &Evidence) -> Vec<Finding> {
         FindingCode::VersionsDiffer,
         "the nodes run different versions",
     );
-    vec![cause.with(shown).next("chronikctl version --nodes")]
+    vec![cause.with(shown).next("chronikctl upgrade status")]
 }
 
 fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Finding> {
@@ -569,7 +574,7 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Finding> {
         if stuck.is_empty() {
             let message = format!("operation {id} is in progress: {done}/{all} partitions");
             let cause = Finding::new(FindingCode::Reassigning, message);
-            causes.push(cause.next(format!("chronikctl rebalance wait {id}")));
+            causes.push(cause.next(format!("chronikctl wait operation {id}")));
             continue;
         }
 
@@ -587,7 +592,7 @@ fn check_reassignments(of: &Evidence, outage: &mut Outage) -> Vec<Finding> {
         {
             outage.attribute(cause)
         } else {
-            causes.push(cause.next(format!("chronikctl explain operation {id}")))
+            causes.push(cause.next(format!("chronikctl rebalance status {id}")))
         }
     }
 

@@ -16,8 +16,8 @@ pub(crate) fn causes(
     operations: &[Operation],
 ) -> Vec<Finding> {
     let next = |problem: &str| match FindingCode::from_name(problem) {
-        FindingCode::Leaderless => "chronikctl raft history --group",
-        _ => "chronikctl raft status --group",
+        FindingCode::Leaderless => "chronikctl raft history",
+        _ => "chronikctl raft status",
     };
     let problems = group.problems.iter().map(|problem| {
         let cause = Finding::reported(problem, describe_problem(problem, group));
@@ -26,9 +26,10 @@ pub(crate) fn causes(
             FindingCode::Damaged => cause
                 .advise("check the node's disk; see docs/runbooks/damaged-log.md")
                 .next("chronikctl storage status"),
+            FindingCode::ReplicasIncomplete => cause.next("chronikctl storage status"),
             FindingCode::DataLost => remedy_for_lost_data(cause, &group.name),
             FindingCode::MajorityLost => remedy_for_lost_majority(cause, &group.name),
-            _ => cause.next(format!("{} {}", next(problem), group.name)),
+            _ => cause.next(format!("{} {}", next(problem), operand(&group.name))),
         }
     });
 
@@ -147,6 +148,7 @@ fn describe_problem(problem: &str, group: &RaftGroup) -> String {
         FindingCode::Lagging => {
             "a replica has been behind the leader for several seconds".to_owned()
         }
+        FindingCode::ReplicasIncomplete => "a replica still lacks older records".to_owned(),
         FindingCode::TwoLeaders => "two leaders in one term: this is a bug in Chronik".to_owned(),
         _ => format!("{problem} was reported"),
     }

@@ -198,7 +198,7 @@ pub(super) fn report_reassignments<'a>(
     );
     let finding =
         Finding::new(FindingCode::Reassigning, message).with(lines.into_iter().take(MAX_EXAMPLES));
-    Some(finding.next("chronikctl partition reassignments"))
+    Some(finding.next("chronikctl partition list --only reassigning"))
 }
 
 /// Finds the partition whose leader has changed most often while we watched, if that was too often.

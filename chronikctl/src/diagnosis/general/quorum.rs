@@ -84,5 +84,5 @@ fn report_lagging_voters(cluster: &Cluster) -> Option<Finding> {
         ),
     });
     let finding = Finding::new(FindingCode::UnderReplicated, message).with(evidence);
-    Some(finding.next("chronikctl raft status --group meta"))
+    Some(finding.next("chronikctl raft status meta"))
 }

@@ -1,9 +1,9 @@
 //! The replicas as the Kafka protocol describes them: the ISR of each partition, and the quorum of the controllers.
 
-use chronik_admin::FindingCode;
+use chronik_admin::CheckCode;
 use chronik_analysis::availability::{Absences, ReplicaSet, Replication};
 
-use super::{Risks, UNKNOWN, list_nodes_in_maintenance};
+use super::{Risks, list_nodes_in_maintenance};
 use crate::cluster::{Cluster, NodeState, Part, Why};
 use crate::diagnosis::META;
 use crate::diagnosis::general::{PartitionState, partition_states};
@@ -66,6 +66,7 @@ fn read_partition(cluster: &Cluster, state: &PartitionState<'_>) -> ReplicaSet {
         outgoing: Vec::new(),
         target,
         caught_up: partition.in_sync.clone(),
+        incomplete: Vec::new(),
         min_insync_replicas: config.map(|config| config.min_insync_replicas),
     }
 }
@@ -78,7 +79,7 @@ pub(super) fn add_gaps(cluster: &Cluster, risks: &mut Risks) {
         .any(|part| !cluster.has(part) || cluster.why_unavailable(part).is_some())
     {
         let message = "the node may have replicas of topics that could not be listed";
-        risks.add(UNKNOWN, None, message.to_owned());
+        risks.add(CheckCode::Unknown, None, message.to_owned());
     }
 
     // With ZooKeeper, any other broker can become the controller.
@@ -87,16 +88,12 @@ pub(super) fn add_gaps(cluster: &Cluster, risks: &mut Risks) {
     match cluster.quorum.known() {
         Some(quorum) if quorum.leader.is_none() => {
             let message = "the metadata log has no leader, so leadership could not move";
-            risks.add(
-                FindingCode::Leaderless.name(),
-                Some(META),
-                message.to_owned(),
-            );
+            risks.add(CheckCode::Leaderless, Some(META), message.to_owned());
         }
         None if !has_zookeeper => {
             let message =
                 "the controllers could not be described, and their quorum may need this node";
-            risks.add(UNKNOWN, Some(META), message.to_owned());
+            risks.add(CheckCode::Unknown, Some(META), message.to_owned());
         }
         _ => {}
     }
@@ -104,6 +101,6 @@ pub(super) fn add_gaps(cluster: &Cluster, risks: &mut Risks) {
     // Kafka's controller keeps the ISR across elections. A new leader of Chronik begins with every voter in it.
     if cluster.is_chronik {
         let message = "only Chronik's admin API tells the positions of replicas and which nodes are in maintenance";
-        risks.add(UNKNOWN, None, message.to_owned());
+        risks.add(CheckCode::Unknown, None, message.to_owned());
     }
 }

@@ -9,7 +9,7 @@ mod raft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chronik_admin::FindingCode;
+use chronik_admin::CheckCode;
 use chronik_admin::v1::Reassignment;
 use chronik_analysis::availability::{Absences, Removal, ReplicaSet, Risk, find_risk};
 use schemars::JsonSchema;
@@ -18,12 +18,6 @@ use serde::Serialize;
 use super::MAX_EXAMPLES;
 use crate::cluster::{Cluster, NodeId, Part};
 use crate::output::{operand, plural};
-
-pub(crate) const RELOAD_FAILED: &str = "RELOAD_FAILED";
-pub(crate) const WOULD_LOSE_QUORUM: &str = "WOULD_LOSE_QUORUM";
-const LAST_REPLICA: &str = "LAST_REPLICA";
-const MAINTENANCE: &str = "MAINTENANCE";
-const UNKNOWN: &str = "UNKNOWN";
 
 /// Whether a node can be stopped safely, and the reasons if not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -39,7 +33,8 @@ pub(crate) struct RestartCheck {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Reason {
     /// WOULD_LOSE_QUORUM, UNDER_MIN_ISR, LAST_REPLICA, LEADERLESS, RELOAD_FAILED or UNKNOWN.
-    pub(crate) check: &'static str,
+    #[schemars(with = "String")]
+    pub(crate) check: CheckCode,
     pub(crate) count: u64,
     /// Description of the first case.
     pub(crate) message: String,
@@ -51,7 +46,7 @@ pub(crate) struct Reason {
 
 /// The failed checks, each with all partitions for which it has failed.
 #[derive(Default)]
-struct Risks(BTreeMap<&'static str, Reason>);
+struct Risks(BTreeMap<CheckCode, Reason>);
 
 /// The parts of the model that [`check`] needs.
 pub(crate) fn parts(has_admin: bool) -> &'static [Part] {
@@ -88,7 +83,7 @@ pub(crate) fn check(cluster: &Cluster, node: NodeId) -> RestartCheck {
     let reasons = find_reasons_not_to_stop(cluster, node, |_| true);
     let safe = match reasons.as_slice() {
         [] => Some(true),
-        [only] if only.check == UNKNOWN => None,
+        [only] if only.check == CheckCode::Unknown => None,
         _ => Some(false),
     };
 
@@ -111,7 +106,7 @@ pub(crate) fn find_reasons_not_to_stop(
         general::add_gaps(cluster, &mut risks);
     } else if !has_raft_state(cluster) {
         let message = "the state of the Raft groups is unknown";
-        risks.add(UNKNOWN, None, message.to_owned());
+        risks.add(CheckCode::Unknown, None, message.to_owned());
     }
 
     let absences = read_absences(cluster);
@@ -122,7 +117,7 @@ pub(crate) fn find_reasons_not_to_stop(
     }
 
     if cluster.admin.is_some()
-        && let Some(reason) = risks.0.get_mut(LAST_REPLICA)
+        && let Some(reason) = risks.0.get_mut(&CheckCode::LastReplica)
     {
         reason.next = format!("chronikctl node drain {node} --dry-run");
     }
@@ -139,7 +134,7 @@ pub(crate) fn check_reassignments(cluster: &Cluster, moves: &[Reassignment]) -> 
         match sets.get(group) {
             Some(set) => risks.check(group, set, &absences, Removal::Reassignment(to)),
             None => risks.add(
-                UNKNOWN,
+                CheckCode::Unknown,
                 Some(group),
                 format!("the state of the replicas of {group} is unknown"),
             ),
@@ -151,9 +146,8 @@ pub(crate) fn check_reassignments(cluster: &Cluster, moves: &[Reassignment]) -> 
 /// Returns a partition whose voter on this node is not known to have caught up with its leader.
 pub(crate) fn find_lagging_replica(cluster: &Cluster, node: NodeId) -> Option<String> {
     let mut sets = read_replica_sets(cluster).into_iter();
-    let (name, _) = sets.find(|(_, set)| {
-        set.has_leader && set.voters.contains(&node) && !set.caught_up.contains(&node)
-    })?;
+    let (name, _) = sets
+        .find(|(_, set)| set.has_leader && set.voters.contains(&node) && !set.is_caught_up(node))?;
     Some(name)
 }
 
@@ -211,15 +205,14 @@ fn count_leaderships(cluster: &Cluster, node: NodeId) -> u64 {
     led.count() as u64
 }
 
-/// Returns the name of the check that has failed.
-fn name_check(risk: Risk) -> &'static str {
+fn find_failed_check(risk: Risk) -> CheckCode {
     match risk {
-        Risk::Leaderless => FindingCode::Leaderless.name(),
-        Risk::LastReplica => LAST_REPLICA,
-        Risk::NoMajority { .. } | Risk::NoTargetMajority { .. } => WOULD_LOSE_QUORUM,
-        Risk::UnderMinIsr { .. } => FindingCode::UnderMinIsr.name(),
-        Risk::UnknownMinIsr => UNKNOWN,
-        Risk::AssignedInMaintenance(_) => MAINTENANCE,
+        Risk::Leaderless => CheckCode::Leaderless,
+        Risk::LastReplica => CheckCode::LastReplica,
+        Risk::NoMajority { .. } | Risk::NoTargetMajority { .. } => CheckCode::WouldLoseQuorum,
+        Risk::UnderMinIsr { .. } => CheckCode::UnderMinIsr,
+        Risk::UnknownMinIsr => CheckCode::Unknown,
+        Risk::AssignedInMaintenance(_) => CheckCode::Maintenance,
     }
 }
 
@@ -251,19 +244,22 @@ impl Risks {
         };
 
         let mut message = describe_risk(name, risk);
-        let remains = |marked: &&NodeId| match removal {
-            Removal::Node(node) => **marked != node,
-            Removal::Reassignment(target) => target.contains(marked),
+        let remains = |other: &&NodeId| match removal {
+            Removal::Node(node) => **other != node,
+            Removal::Reassignment(target) => target.contains(other),
         };
         if !matches!(risk, Risk::AssignedInMaintenance(_))
             && let Some(marked) = absences.in_maintenance.iter().find(remains)
         {
             message += &format!(" (node {marked} is in maintenance, and counts as stopped)");
         }
-        self.add(name_check(risk), Some(name), message);
+        if let Some(lacking) = set.incomplete.iter().find(remains) {
+            message += &format!(" (the replica on node {lacking} still lacks older records)");
+        }
+        self.add(find_failed_check(risk), Some(name), message);
     }
 
-    fn add(&mut self, check: &'static str, partition: Option<&str>, message: String) {
+    fn add(&mut self, check: CheckCode, partition: Option<&str>, message: String) {
         let reason = self.0.entry(check).or_insert_with(|| Reason {
             check,
             count: 0,

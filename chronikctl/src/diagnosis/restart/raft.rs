@@ -60,6 +60,9 @@ pub(super) fn read_replica_set(view: &ClusterView, group: &RaftGroup) -> Replica
         if follows(view, leader, replica) && availability::is_caught_up(leader, replica.node_id) {
             set.caught_up.push(replica.node_id);
         }
+        if replica.incomplete {
+            set.incomplete.push(replica.node_id);
+        }
     }
     set
 }

@@ -110,20 +110,24 @@ pub(crate) fn compact(bytes: &[u8]) -> Result<String, Mismatch> {
     let mut depth = 0;
     let mut is_in_string = false;
     let mut is_escaped = false;
-    for character in text.chars() {
-        match character {
+    let mut copied = 0;
+    for (at, byte) in bytes.iter().enumerate() {
+        match *byte {
             _ if is_escaped => is_escaped = false,
-            '\\' => is_escaped = true,
-            '"' => is_in_string = !is_in_string,
+            b'\\' => is_escaped = true,
+            b'"' => is_in_string = !is_in_string,
             _ if is_in_string => {}
-            ' ' | '\t' | '\r' | '\n' => continue,
-            '[' | '{' if depth == MAX_DEPTH => return Err(too_deep()),
-            '[' | '{' => depth += 1,
-            ']' | '}' => depth -= 1,
+            b' ' | b'\t' | b'\r' | b'\n' => {
+                compacted.push_str(&text[copied..at]);
+                copied = at + 1;
+            }
+            b'[' | b'{' if depth == MAX_DEPTH => return Err(too_deep()),
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth -= 1,
             _ => {}
         }
-        compacted.push(character);
     }
+    compacted.push_str(&text[copied..]);
     Ok(compacted)
 }
 

@@ -5,6 +5,7 @@ mod cursor;
 mod decimal;
 pub(super) mod internal;
 pub(super) mod json;
+pub(super) mod json_schema;
 mod mismatch;
 pub(super) mod protobuf;
 

@@ -2,12 +2,14 @@
 //!
 //! The expression runs in a child process with limits on memory and time. Even a harmless one can exhaust the memory on a
 //! hostile record, since `.value.price * .value.count` repeats a string, and no process survives that or a stack overflow.
-//! The child reads one JSON document per line and responds to each with one line.
+//! The child reads one JSON document per line. An empty line asks for the judgements of the documents so far, which the
+//! child returns in one line. It writes nothing in between, so the parent can keep writing without a deadlock.
 
+mod comparison;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
@@ -33,11 +35,14 @@ pub(crate) enum Judgement {
     Yes,
     No,
     Error(String),
+    /// The expression has exceeded this limit on the record.
+    Exceeded(String),
 }
 
 pub(crate) struct JqFilter {
+    expression: String,
     child: Child,
-    requests: ChildStdin,
+    requests: BufWriter<ChildStdin>,
     responses: BufReader<ChildStdout>,
 }
 
@@ -48,13 +53,14 @@ impl JqFilter {
             Failure::new(Code::Internal, message)
         })?;
         let mut filter = JqFilter {
-            requests: child.stdin.take().expect("it is piped"),
+            expression: expression.to_owned(),
+            requests: BufWriter::new(child.stdin.take().expect("it is piped")),
             responses: BufReader::new(child.stdout.take().expect("it is piped")),
             child,
         };
 
-        let problem = match filter.read_response() {
-            Ok(Judgement::Error(problem)) => problem,
+        let problem = match filter.read_response().as_deref() {
+            Ok([Judgement::Error(problem)]) => problem.clone(),
             Ok(_) => return Ok(filter),
             Err(_) => "it is too complex".to_owned(),
         };
@@ -62,36 +68,55 @@ impl JqFilter {
             .hint(r#"write a condition such as '.value.total > 100 and .headers.source == "web"'"#))
     }
 
-    /// Fails if the expression exceeds its limits. The filter cannot be used after that.
+    /// Passes a record to the child, which judges it while the caller prepares the next one.
+    pub(crate) fn submit(&mut self, partition: i32, record: &RawRecord<'_>, decoded: &Decoded<'_>) {
+        let line = format_document(partition, record, decoded);
+        // If the child has died, the request for its judgements fails too.
+        _ = self.requests.write_all(line.as_bytes());
+    }
+
+    /// Returns the judgements of the submitted records, in order. If the expression has exceeded a limit on any of the
+    /// records, all judgements are lost with the child, and [`JqFilter::judge`] has to find that record.
+    pub(crate) fn collect(&mut self) -> Result<Vec<Judgement>, Failure> {
+        if let Ok(judgements) = self.request_judgements() {
+            return Ok(judgements);
+        }
+
+        *self = JqFilter::start(&self.expression)?;
+        Ok(Vec::new())
+    }
+
+    /// Judges one record. Fails only if a child that has died cannot be replaced.
     pub(crate) fn judge(
         &mut self,
         partition: i32,
         record: &RawRecord<'_>,
         decoded: &Decoded<'_>,
     ) -> Result<Judgement, Failure> {
-        let line = format_document(partition, record, decoded);
-        if self.requests.write_all(line.as_bytes()).is_ok()
-            && let Ok(judgement) = self.read_response()
+        self.submit(partition, record, decoded);
+        if let Ok(mut judgements) = self.request_judgements()
+            && let Some(judgement) = judgements.pop()
         {
             return Ok(judgement);
         }
 
         let status = self.child.wait().ok();
         let excess = if status.and_then(|status| status.code()) == Some(EXIT_TIMEOUT) {
-            format!("ran for more than {MAX_SECONDS} s")
+            format!("the expression ran for more than {MAX_SECONDS} s")
         } else {
-            "recursed too deeply or needed more than 1 GiB".to_owned()
+            "the expression recursed too deeply or needed more than 1 GiB".to_owned()
         };
-        let offset = record.offset;
-        Err(Failure::usage(format!(
-            "the jq expression {excess} at partition {partition}, offset {offset}"
-        ))
-        .hint(format!(
-            "simplify it, or begin it with '.offset != {offset} and'"
-        )))
+        *self = JqFilter::start(&self.expression)?;
+        Ok(Judgement::Exceeded(excess))
     }
 
-    fn read_response(&mut self) -> io::Result<Judgement> {
+    fn request_judgements(&mut self) -> io::Result<Vec<Judgement>> {
+        self.requests.write_all(b"\n")?;
+        self.requests.flush()?;
+        self.read_response()
+    }
+
+    fn read_response(&mut self) -> io::Result<Vec<Judgement>> {
         let mut line = String::new();
         self.responses.read_line(&mut line)?;
         Ok(serde_json::from_str(&line)?)
@@ -137,7 +162,7 @@ fn format_document(partition: i32, record: &RawRecord<'_>, decoded: &Decoded<'_>
 }
 
 /// What is not JSON becomes a string, so that asking for one of its fields is an error. If it were null or an object,
-/// `.value.total < 100` would select every record that cannot be read.
+/// a record that cannot be read would pass for one that does not match.
 fn format_datum(datum: Option<&Datum<'_>>) -> String {
     let Some(datum) = datum else {
         return "null".to_owned();

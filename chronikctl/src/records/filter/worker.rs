@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use jaq_core::data::JustLut;
-use jaq_core::load::parse::{BinaryOp, Term};
+use jaq_core::load::parse::{BinaryOp, Def, Term};
 use jaq_core::load::{self, Arena, File, Loader, lex::StrPart};
 use jaq_core::path::Part;
 use jaq_core::{Compiler, Ctx, Vars};
@@ -14,7 +14,7 @@ use jaq_json::Val;
 use regex_lite::{Captures, Regex};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-use super::{EXIT_TIMEOUT, Judgement, MAX_MEMORY_BYTES, MAX_SECONDS, WORKER_FLAG};
+use super::{EXIT_TIMEOUT, Judgement, MAX_MEMORY_BYTES, MAX_SECONDS, WORKER_FLAG, comparison};
 use crate::output::print;
 
 type Program = jaq_core::Filter<JustLut<Val>>;
@@ -30,6 +30,9 @@ const FIELDS: [&str; 8] = [
     "timestamp_ms",
     "error",
 ];
+
+/// The name under which the rewritten expression is defined.
+const CONDITION: &str = "_where";
 
 static IS_BUSY: AtomicBool = AtomicBool::new(true);
 static BUSY_SECONDS: AtomicU32 = AtomicU32::new(0);
@@ -56,7 +59,7 @@ pub(crate) fn run_filter_if_requested() {
 
     match compile(&expression.to_string_lossy()) {
         Ok(program) => serve(&program),
-        Err(problem) => respond(&Judgement::Error(problem)),
+        Err(problem) => respond(&[Judgement::Error(problem)]),
     }
     process::exit(0);
 }
@@ -74,46 +77,63 @@ fn exit_when_stuck() {
 }
 
 fn serve(program: &Program) {
-    respond(&Judgement::Yes);
+    respond(&[Judgement::Yes]);
+
+    let mut judgements = Vec::new();
     for document in io::stdin().lock().split(b'\n') {
         let Ok(document) = document else { return };
+        if document.is_empty() {
+            respond(&judgements);
+            judgements.clear();
+            continue;
+        }
+
         BUSY_SECONDS.store(0, Ordering::Relaxed);
         IS_BUSY.store(true, Ordering::Relaxed);
-        respond(&evaluate(program, &document));
+        judgements.push(evaluate(program, &document));
+        IS_BUSY.store(false, Ordering::Relaxed);
     }
 }
 
-fn respond(judgement: &Judgement) {
+fn respond(judgements: &[Judgement]) {
     IS_BUSY.store(false, Ordering::Relaxed);
-    let line = serde_json::to_string(judgement).expect("a judgement serializes to JSON");
+    let line = serde_json::to_string(judgements).expect("judgements serialize to JSON");
     // If the parent is gone, the input ends too.
     _ = print(&(line + "\n"));
 }
 
 fn compile(expression: &str) -> Result<Program, String> {
-    let definitions = jaq_core::defs()
+    let Some(mut condition) = load::parse(expression, |parser| parser.term()) else {
+        let problem = find_syntax_error(expression);
+        return Err(problem.unwrap_or_else(|| "it cannot import modules".to_owned()));
+    };
+    check_condition(&condition)?;
+    comparison::rewrite(&mut condition, false);
+
+    // jaq takes a program only as text, but definitions also as syntax trees.
+    let library: Vec<Def<&'static str>> = jaq_core::defs()
         .chain(jaq_std::defs())
-        .chain(jaq_json::defs());
+        .chain(jaq_json::defs())
+        .collect();
+    let mut definitions: Vec<Def<&str>> = library;
+    definitions.push(Def {
+        name: CONDITION,
+        args: Vec::new(),
+        body: condition,
+    });
     let functions = jaq_core::funs::<JustLut<Val>>()
         .chain(jaq_std::funs())
-        .chain(jaq_json::funs());
+        .chain(jaq_json::funs())
+        .chain(comparison::list_functions());
+
     let arena = Arena::default();
     let file = File {
-        code: expression,
+        code: CONDITION,
         path: (),
     };
-
-    let modules = Loader::new(definitions)
-        .load(&arena, file)
-        .map_err(|errors| {
-            let first = errors
-                .first()
-                .and_then(|(_, error)| describe_syntax_error(error));
-            first.unwrap_or_else(|| "it cannot import modules".to_owned())
-        })?;
-    if let Some(term) = load::parse(expression, |parser| parser.term()) {
-        check_condition(&term)?;
-    }
+    let Ok(modules) = Loader::new(definitions).load(&arena, file) else {
+        unreachable!("a name alone is a valid program");
+    };
 
     let compiled = Compiler::<&str, JustLut<Val>>::default()
         .with_funs(functions)
@@ -126,6 +146,17 @@ fn compile(expression: &str) -> Result<Program, String> {
             names.join(", ")
         )
     })
+}
+
+fn find_syntax_error(expression: &str) -> Option<String> {
+    let arena = Arena::default();
+    let file = File {
+        code: expression,
+        path: (),
+    };
+    let errors = Loader::new([]).load(&arena, file).err()?;
+    let (_, error) = errors.first()?;
+    describe_syntax_error(error)
 }
 
 fn describe_syntax_error(error: &load::Error<&str>) -> Option<String> {
@@ -144,8 +175,8 @@ fn describe_syntax_error(error: &load::Error<&str>) -> Option<String> {
     Some(format!("expected {expected} at `{found:.40}`"))
 }
 
-/// Refuses two mistakes that are valid jq and can select every record: `.value.id = 7`, whose result is an object, and
-/// `.total < 100`, which compares null. It looks only at the terms whose input is the record itself.
+/// Refuses three mistakes that are valid jq: `.value.id = 7` and `.value.id == 7 or 8`, which select every record, and
+/// `.total < 100`, which selects none. It looks only at the terms whose input is the record itself.
 fn check_condition(term: &Term<&str>) -> Result<(), String> {
     match term {
         Term::BinOp(_, BinaryOp::Assign, _) => Err("= assigns; compare with ==".to_owned()),
@@ -154,6 +185,10 @@ fn check_condition(term: &Term<&str>) -> Result<(), String> {
         {
             check_condition(right)
         }
+        _ if has_bare_alternative(term) => Err(
+            "a value alone is always true; repeat the comparison, as in .value.id == 7 or .value.id == 8"
+                .to_owned(),
+        ),
         Term::BinOp(left, BinaryOp::Pipe(_), _) => check_condition(left),
         Term::BinOp(
             left,
@@ -179,6 +214,19 @@ fn check_condition(term: &Term<&str>) -> Result<(), String> {
             Ok(())
         }
         _ => Ok(()),
+    }
+}
+
+/// Whether a comparison is followed by `or` or a comma, and then by a mere number or string.
+fn has_bare_alternative(term: &Term<&str>) -> bool {
+    match term {
+        Term::BinOp(_, BinaryOp::Pipe(_), right) => has_bare_alternative(right),
+        Term::BinOp(left, BinaryOp::Or | BinaryOp::Comma, right) => {
+            let follows_comparison = matches!(**left, Term::BinOp(_, BinaryOp::Cmp(_), _));
+            let is_value = matches!(**right, Term::Num(_) | Term::Str(None, _));
+            (follows_comparison && is_value) || has_bare_alternative(left)
+        }
+        _ => false,
     }
 }
 
@@ -241,6 +289,47 @@ mod tests {
     }
 
     #[test]
+    fn a_missing_field_selects_only_if_the_expression_asks_for_null() {
+        let document = br#"{"key":null,"value":{"total":5,"note":null,"lines":[{"count":2}]}}"#;
+        for (expression, expected) in [
+            (".value.totl < 10", Judgement::No),
+            ("10 >= .value.totl", Judgement::No),
+            (".value.note <= 10", Judgement::No),
+            (r#".value.stat != "paid""#, Judgement::No),
+            (".value.a == .value.b", Judgement::No),
+            (".key.id < 10", Judgement::No),
+            (".value.totl >= 10 | not", Judgement::No),
+            (".value | .totl > 9 or .total > 9 | not", Judgement::No),
+            ("try (.value.totl < 10)", Judgement::No),
+            ("select(.value.totl < 10)", Judgement::No),
+            ("any(.value.lines[]; .cont < 3)", Judgement::No),
+            ("def small: . < 10; .value.totl | small", Judgement::No),
+            ("if .value.totl < 10 then 1 else false end", Judgement::No),
+            (".value.total < 10", Judgement::Yes),
+            (".value.total <= 5 and .value.total >= 5.0", Judgement::Yes),
+            (".value.total >= 10 | not", Judgement::Yes),
+            (r#".value.total != "5""#, Judgement::Yes),
+            (".value.totl < 10 or .value.total < 10", Judgement::Yes),
+            (".value.totl > 9 and .value.total > 9 | not", Judgement::Yes),
+            (".value.totl == null and null != .value", Judgement::Yes),
+            ("(.value.totl // 0) < 10", Judgement::Yes),
+            (".value.totl | not", Judgement::Yes),
+            (".value.total == (4, 5)", Judgement::Yes),
+            ("any(.value.lines[]; .count < 3)", Judgement::Yes),
+        ] {
+            let program = compile(expression).unwrap();
+            assert_eq!(evaluate(&program, document), expected, "{expression}");
+        }
+    }
+
+    #[test]
+    fn a_string_is_not_larger_than_a_number() {
+        let program = compile(".value > 100").unwrap();
+        let judgement = evaluate(&program, br#"{"value":"2026-11-21"}"#);
+        assert!(matches!(judgement, Judgement::Error(error) if error.contains("types differ")));
+    }
+
+    #[test]
     fn a_mistake_is_named() {
         for (expression, expected) in [
             (".value.total >", "at the end"),
@@ -249,6 +338,9 @@ mod tests {
             ("try (.total < 100)", "try .value.total"),
             (".value.id = 7", "compare with =="),
             (".value | .id = 7", "compare with =="),
+            (r#".value.state == "paid" or "sent""#, "always true"),
+            (".value | .id == 7 or 8", "always true"),
+            (".value.id == 7, 8, 9", "always true"),
         ] {
             let problem = compile(expression).err().unwrap();
             assert!(problem.contains(expected), "{expression}: {problem}");

@@ -18,7 +18,7 @@ const COLUMNS: [&str; 8] = [
     "group",
     "topics",
     "parts#",
-    "in#",
+    "rec in#",
     "lag#",
     "last write#",
     "host",

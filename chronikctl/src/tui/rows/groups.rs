@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use chronik_admin::lag::Status;
 use chronik_admin::v1::{GroupLag, GroupOffset};
 
 use super::partitions::share_cells;
@@ -14,21 +13,13 @@ use crate::tui::grid::{Cell, Grid, Row};
 use crate::tui::observed::Observed;
 use crate::tui::series::Unit;
 use crate::tui::state::Scope;
-use crate::views::groups::{lag_text, status_text, status_tone};
+use crate::views::groups::{lag_text, status_text, status_tone, tone_of};
 
 /// Returns the groups with the worst verdict first. Lag is a sawtooth, so only its order of magnitude counts after that;
 /// otherwise the rows would keep changing places.
 pub(crate) fn rank_groups(cluster: &Cluster) -> Vec<&GroupLag> {
     let mut rows: Vec<&GroupLag> = cluster.groups.rows.iter().collect();
-    rows.sort_by_cached_key(|row| {
-        let severity = match status_tone(row) {
-            Tone::Bad => 3,
-            Tone::Warn => 2,
-            Tone::Good => 0,
-            _ => 1,
-        };
-        Reverse((severity, (row.lag / 10_000).checked_ilog10()))
-    });
+    rows.sort_by_cached_key(|row| (row.status(), Reverse((row.lag / 10_000).checked_ilog10())));
     rows
 }
 
@@ -39,7 +30,7 @@ pub(crate) fn list_groups(observed: &Observed, rows: &[&GroupLag]) -> Grid {
         "members#",
         "lag#",
         "behind#",
-        "in#",
+        "rec in#",
         "consumed#",
         "history~",
         "state",
@@ -98,7 +89,7 @@ pub(super) fn list_positions(cluster: &Cluster, name: &str) -> Grid {
         "partition",
         "status",
         "lag#",
-        "share%",
+        "% of lag%",
         "behind#",
         "committed#",
         "end#",
@@ -111,7 +102,7 @@ pub(super) fn list_positions(cluster: &Cluster, name: &str) -> Grid {
     let mut offsets: Vec<&GroupOffset> = group.offsets.iter().collect();
     let troubled: BTreeSet<Option<u32>> = offsets
         .iter()
-        .filter(|offset| !matches!(offset.status(), Status::Ok | Status::Watching))
+        .filter(|offset| offset.status().needs_attention())
         .map(|offset| offset.member)
         .collect();
     offsets.sort_by_key(|offset| {
@@ -135,12 +126,7 @@ pub(super) fn list_positions(cluster: &Cluster, name: &str) -> Grid {
         previous_member = offset.member;
 
         let status = offset.status();
-        let status_tone = match status {
-            Status::Ok => Tone::Good,
-            Status::Watching => Tone::Dim,
-            Status::Stopped | Status::NoCommits => Tone::Warn,
-            _ => Tone::Bad,
-        };
+        let status_tone = tone_of(status);
         let mut lag = Cell::count(offset.lag);
         if committed_offset(offset).is_none() && offset.lag > Some(0) {
             lag.text.insert(0, '≤');

@@ -11,7 +11,6 @@ mod raft;
 pub(super) mod topics;
 pub(super) mod traffic;
 
-use super::browser::Browser;
 use super::grid::Grid;
 use super::screens::Screen;
 use super::state::{Scope, State};
@@ -47,7 +46,7 @@ pub(super) fn list_rows(state: &State) -> Grid {
         (_, Some(Scope::Records { .. }) | None) => state
             .browser
             .as_ref()
-            .map(Browser::grid)
+            .map(|browser| browser.grid(state.shown_ms()))
             .unwrap_or_default(),
     }
 }

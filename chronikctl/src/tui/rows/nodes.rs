@@ -12,24 +12,13 @@ use crate::tui::series::{Metric, Unit};
 use crate::tui::state::{Scope, State};
 
 const COLUMNS: [&str; 13] = [
-    "node#",
-    "state",
-    "disk%",
-    "cpu%",
-    "leaders%",
-    "in#",
-    "size#",
-    "replicas#",
-    "memory#",
-    "uptime#",
-    "role",
-    "rack",
-    "address",
+    "node#", "state", "disk%", "cpu%", "leaders%", "rec in#", "size#", "parts#", "memory#",
+    "uptime#", "role", "rack", "address",
 ];
 
 /// The columns of the overview.
 pub(super) fn summarize_nodes(state: &State) -> Grid {
-    list_nodes(state).narrowed(&["node", "state", "disk", "cpu", "leaders", "in", "size"])
+    list_nodes(state).narrowed(&["node", "state", "disk", "cpu", "leaders", "rec in", "size"])
 }
 
 pub(super) fn list_nodes(state: &State) -> Grid {

@@ -28,8 +28,8 @@ pub(super) fn list_partitions(cluster: &Cluster) -> Grid {
         "replicas",
         "isr",
         "problem",
-        "lag#",
-        "in#",
+        "repl lag#",
+        "rec in#",
         "size#",
         "end#",
     ]);
@@ -60,7 +60,7 @@ pub(super) fn list_topic_partitions(cluster: &Cluster, name: &str) -> Grid {
         "isr",
         "problem",
         "size#",
-        "in#",
+        "rec in#",
         "share%",
         "records#",
         "replicas",
@@ -135,7 +135,7 @@ pub(super) fn share_cells(loads: &[Option<f64>]) -> Vec<Cell> {
 
 /// The partitions of which a node has a replica, the busiest first.
 pub(super) fn list_node_partitions(cluster: &Cluster, node: NodeId) -> Grid {
-    let mut grid = Grid::new(&["partition", "role", "in#", "size#", "isr", "problem"]);
+    let mut grid = Grid::new(&["partition", "role", "rec in#", "size#", "isr", "problem"]);
     let mut held: Vec<_> = cluster
         .partitions()
         .filter(|(_, partition)| partition.replicas.contains(&node))
@@ -165,7 +165,7 @@ pub(super) fn list_node_partitions(cluster: &Cluster, node: NodeId) -> Grid {
 
 /// The replicas of one partition, as the Kafka protocol describes them.
 pub(super) fn list_replicas(cluster: &Cluster, name: &str) -> Grid {
-    let mut grid = Grid::new(&["node#", "role", "state", "in sync", "lag#", "rack"]);
+    let mut grid = Grid::new(&["node#", "role", "state", "in sync", "repl lag#", "rack"]);
     let Some(partition) = find_partition(cluster, name) else {
         return grid;
     };

@@ -17,7 +17,7 @@ pub(super) fn list_raft_groups(state: &State) -> Grid {
     let ids: Vec<u64> = admin.raft.nodes.iter().map(|node| node.node_id).collect();
     columns.extend(ids.iter().map(|id| format!("n{id}")));
     columns.extend([
-        "lag#".to_owned(),
+        "repl lag#".to_owned(),
         "since#".to_owned(),
         "problems".to_owned(),
     ]);
@@ -70,8 +70,8 @@ pub(super) fn list_views(group: &RaftGroup) -> Grid {
         "leader#",
         "first#",
         "last#",
-        "committed#",
-        "lag#",
+        "commit#",
+        "repl lag#",
         "lag time#",
         "in sync",
         "since#",

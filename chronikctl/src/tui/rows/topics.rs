@@ -32,7 +32,7 @@ pub(super) fn list_all_topics(observed: &Observed) -> Grid {
 
 pub(crate) fn list_topics(observed: &Observed, topics: &[&Topic]) -> Grid {
     let mut grid = Grid::new(&[
-        "topic", "problems", "parts#", "rf#", "size#", "remote#", "records#", "in#", "out#",
+        "topic", "problems", "parts#", "rf#", "size#", "remote#", "rec in#", "in#", "out#",
         "traffic~",
     ]);
     grid.rows = topics

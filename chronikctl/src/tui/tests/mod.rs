@@ -4,6 +4,7 @@ mod bench;
 mod brokers;
 mod fixture;
 mod frames;
+mod layout;
 
 use std::time::Duration;
 
@@ -465,7 +466,7 @@ fn the_selected_client_gets_a_quota() {
         let mut state = page(scenario, Screen::Clients);
         assert_eq!(
             requested(&press(&mut state, "a1MiB/s\n")),
-            format!("chronikctl quota set {entity} --producer-byte-rate 1MiB/s")
+            format!("chronikctl quota set {entity} producer_byte_rate=1MiB/s")
         );
     }
 }
@@ -485,7 +486,7 @@ fn an_action_is_planned_then_confirmed_then_done() {
     assert_eq!(press(&mut state, "A"), []);
     let shown = text(&state);
     assert!(
-        shown.contains("chronikctl raft step-down --group orders/0"),
+        shown.contains("chronikctl raft step-down orders/0"),
         "{shown}"
     );
     let Some(Effect::Plan(step_down)) = press(&mut state, "\n").pop() else {

@@ -24,6 +24,7 @@ pub(super) fn draw_metrics(
     node: Option<NodeId>,
     metrics: &[Metric],
 ) {
+    let span_ms = find_common_span_ms(state, node, metrics);
     let per_row = if area.height >= 16 && metrics.len() == 4 {
         2
     } else {
@@ -40,17 +41,23 @@ pub(super) fn draw_metrics(
                 [metric.title(), metric.short_title()].map(|name| format!("{prefix}{name}"));
             let title = titles.iter().find(|title| title.len() <= space);
             let title = title.map_or(metric.short_title(), String::as_str);
-            draw(
-                canvas,
-                *area,
-                state,
-                title,
-                *metric,
-                state.observed().charts.metric(node, *metric),
-            );
+            let series = state.observed().charts.metric(node, *metric);
+            draw_spanning(canvas, *area, state, title, *metric, series, span_ms);
             quote_companion(canvas, *area, state, node, *metric);
         }
     }
+}
+
+/// Returns the longest history of these metrics, so that neighbouring charts show the same time. The charts of several
+/// nodes are neighbours too.
+fn find_common_span_ms(state: &State, node: Option<NodeId>, metrics: &[Metric]) -> u64 {
+    let mut span_ms = 0;
+    for (owner, metric, series) in state.observed().charts.metrics() {
+        if owner.is_some() == node.is_some() && metrics.contains(&metric) {
+            span_ms = series.span_ms().max(span_ms);
+        }
+    }
+    span_ms
 }
 
 /// Writes the current value of a related metric below a chart.
@@ -90,7 +97,7 @@ fn quote_companion(
     }
 }
 
-/// Draws a chart in a panel, with its current value at the top right.
+/// Draws a chart that has no neighbours.
 pub(super) fn draw(
     canvas: &mut Canvas<'_>,
     area: Rect,
@@ -98,6 +105,20 @@ pub(super) fn draw(
     title: &str,
     metric: Metric,
     series: Option<&Series>,
+) {
+    let span_ms = series.map_or(0, Series::span_ms);
+    draw_spanning(canvas, area, state, title, metric, series, span_ms);
+}
+
+/// Draws a chart in a panel, with its current value at the top right. Its window is chosen for a history of `span_ms`.
+fn draw_spanning(
+    canvas: &mut Canvas<'_>,
+    area: Rect,
+    state: &State,
+    title: &str,
+    metric: Metric,
+    series: Option<&Series>,
+    span_ms: u64,
 ) {
     let inner = canvas.panel(area, title, &[]);
     let Some(series) = series.filter(|series| series.max().is_some()) else {
@@ -121,7 +142,7 @@ pub(super) fn draw(
         return;
     };
 
-    let window = choose_window(state, series, plot.area().width);
+    let window = choose_window(state, series, span_ms, plot.area().width);
     let values = series.resample(
         window,
         unit == Unit::Milliseconds || metric.counts_problems(),
@@ -145,7 +166,7 @@ pub(super) fn draw(
             choose_style(palette, metric, value)
         }
     });
-    draw_marks(canvas, plot.area(), state, window);
+    draw_marks(canvas, plot, state, window);
 }
 
 /// A metric has the same colour on every page.
@@ -168,9 +189,9 @@ fn choose_style(palette: Palette, metric: Metric, value: f64) -> Style {
 
 /// The window grows with the history, a little late so that the chart is never half empty. It always has the selected
 /// mark.
-fn choose_window(state: &State, series: &Series, columns: u16) -> Window {
+fn choose_window(state: &State, series: &Series, span_ms: u64, columns: u16) -> Window {
     let end_ms = series.end_ms().max(state.cluster().at_ms);
-    let mut needed_ms = (series.span_ms() * 2 / 3).min(state.chart_seconds() * 1000);
+    let mut needed_ms = (span_ms * 2 / 3).min(state.chart_seconds() * 1000);
     if let Some(mark) = state.selected_mark() {
         needed_ms = needed_ms.max(end_ms.saturating_sub(mark.at_ms) + 1);
     }
@@ -207,12 +228,7 @@ fn choose_scale(values: &[f64], metric: Metric) -> Scale {
     }
 }
 
-fn draw_marks(canvas: &mut Canvas<'_>, plot: Rect, state: &State, window: Window) {
-    let axis = Rect {
-        y: plot.bottom(),
-        height: 1,
-        ..plot
-    };
+fn draw_marks(canvas: &mut Canvas<'_>, plot: Plot, state: &State, window: Window) {
     // Where marks fall into one cell, that of a failure is drawn last.
     let marks = state.observed().marks.iter();
     for mark in marks
@@ -221,7 +237,7 @@ fn draw_marks(canvas: &mut Canvas<'_>, plot: Rect, state: &State, window: Window
     {
         if let Some(slice) = window.slice_of(mark.at_ms) {
             canvas.line(
-                skip(axis, slice as u16 / 2),
+                plot.place_mark(slice as u16 / 2),
                 &[(mark.tone, MARK.to_owned())],
             );
         }
@@ -231,10 +247,10 @@ fn draw_marks(canvas: &mut Canvas<'_>, plot: Rect, state: &State, window: Window
         .selected_mark()
         .and_then(|mark| window.slice_of(mark.at_ms))
     {
-        let column = skip(plot, slice as u16 / 2);
+        let column = skip(plot.area(), slice as u16 / 2);
         canvas.highlight(Rect {
             width: 1,
-            height: plot.height + 1,
+            height: column.height + 1,
             ..column
         });
     }

@@ -83,9 +83,9 @@ fn list_clients(state: &State, id: NodeId, width: u16) -> SideList<'_> {
     }
 
     let columns: &[&str] = if width < 56 {
-        &["group", "in"]
+        &["group", "rec in"]
     } else {
-        &["client", "group", "parts", "in", "lag"]
+        &["client", "group", "parts", "rec in", "lag"]
     };
     SideList {
         title: "Busiest consumers",

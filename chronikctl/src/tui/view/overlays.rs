@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use chronik_tui::canvas::{Piece, border, width, wrap};
+use chronik_tui::canvas::{Piece, border, line_width, wrap};
 use ratatui::layout::{Margin, Rect};
 
 use super::Canvas;
@@ -20,7 +20,7 @@ use crate::tui::state::{Click, State};
 struct Dialog<'a> {
     title: String,
     /// Lines that scroll or can be selected, each at most as wide as the box.
-    lines: Vec<Piece>,
+    lines: Vec<Vec<Piece>>,
     from: usize,
     /// The scroll position, instead of `from`.
     scroll: Option<&'a Cell<usize>>,
@@ -60,9 +60,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
                 "type to search; enter opens",
             );
             dialog.from = at.saturating_sub(PALETTE_ROWS - 1);
-            dialog
-                .lines
-                .resize(dialog.from + PALETTE_ROWS, Piece::default());
+            dialog.lines.resize(dialog.from + PALETTE_ROWS, Vec::new());
             dialog
         }
         Some(Overlay::Menu { title, choices, at }) => Dialog {
@@ -80,7 +78,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         Some(Overlay::Form(form)) => fill(form, form.action().as_ref().map(command)),
         Some(Overlay::Waiting(action, _)) => Dialog {
             title: action.title().to_owned(),
-            lines: vec![(Tone::Accent, "Requesting the plan…".to_owned())],
+            lines: vec![vec![(Tone::Accent, "Requesting the plan…".to_owned())]],
             hint: "esc closes",
             ..Dialog::default()
         },
@@ -100,7 +98,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             };
             Dialog {
                 title: action.title().to_owned(),
-                lines: wrap(lines, space),
+                lines: to_lines(wrap(lines, space)),
                 scroll: Some(from),
                 footer: vec![command(action), (Tone::Warn, question)],
                 hint: "nothing has been changed yet",
@@ -115,7 +113,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
 fn read<'a>(state: &State, reading: &Reading, from: &'a Cell<usize>, space: usize) -> Dialog<'a> {
     let mut hint = "j k scroll, esc closes";
     let (title, lines) = match (reading, &state.browser, state.selected_message()) {
-        (Reading::Text(title, lines), _, _) => (title.clone(), wrap(lines, space)),
+        (Reading::Text(title, lines), _, _) => (title.clone(), to_lines(wrap(lines, space))),
         (Reading::Message, Some(browser), Some(message)) => {
             hint = "j k scroll, v changes the format, esc closes";
             (
@@ -128,11 +126,12 @@ fn read<'a>(state: &State, reading: &Reading, from: &'a Cell<usize>, space: usiz
             let heading = [Piece::default(), (Tone::Strong, "Symbols".to_owned())];
             (
                 "Keys".to_owned(),
-                KEYS.iter()
-                    .map(line)
-                    .chain(heading)
-                    .chain(SYMBOLS.iter().map(line))
-                    .collect(),
+                to_lines(
+                    KEYS.iter()
+                        .map(line)
+                        .chain(heading)
+                        .chain(SYMBOLS.iter().map(line)),
+                ),
             )
         }
     };
@@ -160,7 +159,7 @@ fn menu(
 
     Dialog {
         title,
-        lines,
+        lines: to_lines(lines),
         selected,
         hint,
         ..Dialog::default()
@@ -192,7 +191,7 @@ fn fill(form: &Form, command: Option<Piece>) -> Dialog<'static> {
 
     Dialog {
         title: form.title(),
-        lines: lines.collect(),
+        lines: to_lines(lines),
         from: 0,
         scroll: None,
         selected: Some(form.at),
@@ -201,10 +200,16 @@ fn fill(form: &Form, command: Option<Piece>) -> Dialog<'static> {
     }
 }
 
+/// Makes each piece a line of its own.
+fn to_lines(pieces: impl IntoIterator<Item = Piece>) -> Vec<Vec<Piece>> {
+    pieces.into_iter().map(|piece| vec![piece]).collect()
+}
+
 fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog<'_>, space: usize) {
     let widest = if dialog.selected.is_none() {
-        let all = dialog.lines.iter().chain(&dialog.footer);
-        all.map(|(_, line)| width(line)).max().unwrap_or(0)
+        let lines = dialog.lines.iter().map(Vec::as_slice);
+        let all = lines.chain(dialog.footer.chunks(1));
+        usize::from(all.map(line_width).max().unwrap_or(0))
     } else {
         0
     };
@@ -253,7 +258,11 @@ fn draw_dialog(canvas: &mut Canvas<'_>, area: Rect, dialog: &Dialog<'_>, space: 
             (Tone::Dim, format!(" {} ", dialog.hint)),
         ],
     );
-    canvas.lines(place.inner(Margin::new(2, 1)), &[shown, &footer].concat());
+    let content = shown.iter().map(Vec::as_slice).chain(footer.chunks(1));
+    for (line, row) in content.zip(place.inner(Margin::new(2, 1)).rows()) {
+        canvas.line(row, line);
+    }
+
     let Some(selected) = dialog.selected else {
         return;
     };

@@ -123,9 +123,9 @@ fn draw_busiest(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let ranked = topics::rank_topics(&observed.cluster);
     let shown = &ranked[..ranked.len().min(area.height.saturating_sub(3).into())];
     let columns: &[&str] = match area.width {
-        ..56 => &["topic", "records", "traffic"],
-        56..76 => &["topic", "size", "records", "in", "traffic"],
-        _ => &["topic", "size", "records", "in", "out", "traffic"],
+        ..56 => &["topic", "rec in", "traffic"],
+        56..76 => &["topic", "size", "rec in", "in", "traffic"],
+        _ => &["topic", "size", "rec in", "in", "out", "traffic"],
     };
 
     let list = SideList {

@@ -210,7 +210,9 @@ fn draw_message(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         .panel(area, &message.title(), &[])
         .inner(Margin::new(1, 0));
     let lines = message.lines(browser.format(), inner.width.into(), inner.height.into());
-    canvas.lines(inner, &lines);
+    for (line, row) in lines.iter().zip(inner.rows()) {
+        canvas.line(row, line);
+    }
     if lines.len() > inner.height.into() {
         canvas.caption(area, &[(Tone::Dim, " enter shows all of it ".to_owned())]);
     }

@@ -7,6 +7,7 @@ use ratatui::layout::Rect;
 use super::Canvas;
 use crate::output::Tone;
 use crate::tui::grid::{Cell, ColumnKind, Grid, Row};
+use crate::tui::message::colour_preview;
 use crate::tui::state::Click;
 
 /// A grid's rows as they are arranged.
@@ -99,7 +100,12 @@ pub(super) fn draw(
             if cell.tone == Tone::Bad && !row.is_gone {
                 alarms.push((rest, text.clone()));
             }
-            rest = skip(canvas.put(rest, &text, style), layout.gap as u16);
+            rest = if column.kind == ColumnKind::Payload && cell.tone == Tone::Plain {
+                canvas.line(rest, &colour_preview(&text))
+            } else {
+                canvas.put(rest, &text, style)
+            };
+            rest = skip(rest, layout.gap as u16);
         }
 
         if table.selected == Some(at) {
@@ -228,7 +234,12 @@ impl Layout {
             .filter(|at| kinds[*at] == ColumnKind::Text)
             .collect();
         texts.sort_by_key(|at| std::cmp::Reverse(self.widths[*at]));
-        if kinds.last() == Some(&ColumnKind::Text) {
+        if kinds.last() == Some(&ColumnKind::Payload) {
+            for at in &texts {
+                self.shorten(*at, MIN_TEXT.max(space / 5), kinds, space);
+            }
+        }
+        if matches!(kinds.last(), Some(ColumnKind::Text | ColumnKind::Payload)) {
             self.shorten(last, MIN_TEXT, kinds, space);
         }
         while self.total(kinds) > space && self.widths.len() > MAIN_COLUMNS {

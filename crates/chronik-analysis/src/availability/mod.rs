@@ -2,7 +2,8 @@
 //!
 //! Every command that stops a node, moves a replica or gives up a node's data asks [`find_risk`], once for each
 //! partition and once for the metadata log. The answer rests on what was observed. A replica whose position is not known
-//! does not count, and neither does one on a node in maintenance, which may be stopped at any moment.
+//! does not count, and neither does one on a node in maintenance, which may be stopped at any moment. Nor does one that
+//! has the end of the log, but still lacks older records.
 
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,8 @@ pub struct ReplicaSet {
     pub target: Vec<u64>,
     /// The replicas that were observed to be caught up, the leader included.
     pub caught_up: Vec<u64>,
+    /// The replicas that have yet to backfill older records. They do not count, whatever their position is.
+    pub incomplete: Vec<u64>,
     /// `None` if it could not be read.
     pub min_insync_replicas: Option<usize>,
 }
@@ -108,8 +111,13 @@ impl ReplicaSet {
         self.has_leader && (voters < 3 || self.min_insync_replicas == Some(voters))
     }
 
+    /// Whether the replica on a node can stand in for the others: it has both the newest records and the older ones.
+    pub fn is_caught_up(&self, node: u64) -> bool {
+        self.caught_up.contains(&node) && !self.incomplete.contains(&node)
+    }
+
     fn count_caught_up(&self, nodes: &[u64], is_present: impl Fn(u64) -> bool) -> usize {
-        let counts = |node: &&u64| is_present(**node) && self.caught_up.contains(node);
+        let counts = |node: &&u64| is_present(**node) && self.is_caught_up(**node);
         nodes.iter().filter(counts).count()
     }
 
@@ -117,9 +125,8 @@ impl ReplicaSet {
     /// becomes a voter only when it has caught up. Without a leader no position is known, but the voters cannot change
     /// either until a leader has observed them.
     fn count_future_voters(&self, target: &[u64], is_present: impl Fn(u64) -> bool) -> usize {
-        let is_behind = |node: &u64| {
-            self.has_leader && self.voters.contains(node) && !self.caught_up.contains(node)
-        };
+        let is_behind =
+            |node: &u64| self.has_leader && self.voters.contains(node) && !self.is_caught_up(*node);
         let counts = |node: &&u64| is_present(**node) && !is_behind(node);
         target.iter().filter(counts).count()
     }

@@ -72,6 +72,21 @@ fn a_node_may_stop_while_the_others_are_a_caught_up_majority() {
 }
 
 #[test]
+fn a_replica_that_lacks_older_records_cannot_stand_in_for_another() {
+    let set = ReplicaSet {
+        incomplete: vec![1],
+        ..raft(&[1, 2, 3], &[1, 2, 3])
+    };
+    assert_eq!(stop(&set, &[], 2), ONE_OF_TWO);
+    assert_eq!(stop(&set, &[], 1), None);
+
+    let none_of_one = Some(Risk::NoMajority { left: 0, needed: 1 });
+    assert_eq!(reassign(&set, &[], &[1]), none_of_one);
+    assert_eq!(reassign(&set, &[], &[2]), None);
+    assert_eq!(reassign(&set, &[], &[4, 2, 3]), None);
+}
+
+#[test]
 fn a_node_may_not_stop_if_the_minimum_isr_needs_it() {
     let mut five = raft(&[1, 2, 3, 4, 5], &[1, 2, 3, 4]);
     assert_eq!(stop(&five, &[], 2), None);

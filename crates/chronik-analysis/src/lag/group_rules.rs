@@ -1,16 +1,20 @@
 //! The rules that compare partitions and members, and the choice of the group's verdict.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::{CHURN_CHANGES, History};
 use super::partition_history::PartitionHistory;
-use super::partition_rules::{Judged, Reason, SLOW_SHARE};
+use super::partition_rules::{Judged, Reason, SLOW_SHARE, find_steady_lag};
 use super::sample::Sample;
 use super::verdict::{PartitionVerdict, Rates, Status, Verdict};
 use super::wording::{describe_partition, format_count, format_duration};
 
 const REBALANCE_LIMIT_MS: u64 = 60_000;
+/// A rebalance may wait for a member's `max.poll.interval.ms`, which is five minutes by default.
+const STUCK_REBALANCE_MS: u64 = 360_000;
+/// A new member may be about to crash like its predecessor, so the group is not called healthy for this long.
+const SETTLING_MS: u64 = 60_000;
 /// A partition with this many times the median inflow of its topic is hot.
 const HOT_FACTOR: f64 = 3.0;
 /// A member that works off a backlog elsewhere may neglect a partition for this many stall limits.
@@ -21,6 +25,7 @@ const MAX_EVIDENCE: usize = 4;
 #[derive(Default)]
 struct MemberLoad {
     rates: Rates,
+    lag: u64,
     works_off_backlog: bool,
 }
 
@@ -33,19 +38,23 @@ pub fn assess(history: &History, sample: &Sample<'_>) -> Verdict {
         partitions.push(Judged::new(sample, history, partition, own_history));
     }
 
-    excuse_busy_members(&mut partitions);
-    for partition in &mut partitions {
-        if let Some(loss) = partition.find_loss() {
-            partition.reason = loss;
-        }
+    if !sample.commits_by_file {
+        excuse_busy_members(&mut partitions);
     }
+    if !sample.commits_often {
+        excuse_uncommitted_topics(&mut partitions);
+    }
+    excuse_idle_partitions(&mut partitions);
+    find_losses(sample, &mut partitions);
 
     let rates = sum_rates(&partitions);
     let mut verdict = judge_partitions(sample, &partitions, rates);
-    if let Some(rebalancing) = judge_membership(history)
-        && rebalancing.status < verdict.status
-    {
-        verdict = rebalancing;
+    if let Some(membership) = judge_membership(history, &partitions) {
+        if membership.status < verdict.status {
+            verdict = membership;
+        } else if membership.status.needs_attention() {
+            verdict.evidence.push(membership.message);
+        }
     }
 
     verdict.rates = rates;
@@ -55,6 +64,7 @@ pub fn assess(history: &History, sample: &Sample<'_>) -> Verdict {
         .map(|partition| PartitionVerdict {
             status: partition.reason.status(),
             estimated_lag_ms: partition.history.estimate_lag_ms(),
+            began_at_end: partition.reason == Reason::BeganAtEnd,
         })
         .collect();
     verdict
@@ -71,6 +81,7 @@ fn excuse_busy_members(partitions: &mut [Judged<'_>]) {
         let load = members.entry(member).or_default();
         load.rates
             .include(partition.history.sampled_rates().unwrap_or_default());
+        load.lag = load.lag.saturating_add(partition.lag);
         load.works_off_backlog |= partition.is_advancing() && !partition.history.is_keeping_up();
     }
 
@@ -82,7 +93,10 @@ fn excuse_busy_members(partitions: &mut [Judged<'_>]) {
         else {
             continue;
         };
-        let is_overdue = matches!(partition.reason, Reason::Stalled | Reason::NeverCommits);
+        let is_overdue = matches!(
+            partition.reason,
+            Reason::Stalled | Reason::NeverCommits | Reason::Silent
+        );
         let may_wait = partition.history.waited_ms() / BUSY_FACTOR < partition.stall_limit_ms;
         let is_excused = is_overdue && may_wait && load.works_off_backlog;
         if !is_excused {
@@ -92,8 +106,84 @@ fn excuse_busy_members(partitions: &mut [Judged<'_>]) {
         partition.reason = if load.rates.consumed < (1.0 - SLOW_SHARE) * load.rates.produced {
             Reason::Starved
         } else {
-            Reason::CatchingUp
+            find_steady_lag(load.lag, load.rates).unwrap_or(Reason::CatchingUp)
         };
+    }
+}
+
+/// An application may commit in some of its topics and never in others, such as those from which it fills a table.
+fn excuse_uncommitted_topics(partitions: &mut [Judged<'_>]) {
+    let mut committed_topics = BTreeSet::new();
+    for partition in partitions.iter() {
+        if partition.sample.committed.is_some() {
+            committed_topics.insert(partition.sample.topic);
+        }
+    }
+
+    for partition in partitions {
+        if partition.reason == Reason::NeverCommits
+            && !committed_topics.contains(partition.sample.topic)
+        {
+            partition.reason = Reason::Silent;
+        }
+    }
+}
+
+/// Most clients commit only in partitions from which they have read. One that began at the end of an idle partition has
+/// no commit there, like one that hangs on the first record. What its member does elsewhere tells the two apart.
+fn excuse_idle_partitions(partitions: &mut [Judged<'_>]) {
+    let mut active_members = BTreeSet::new();
+    for partition in partitions.iter() {
+        if partition.reason.status() == Status::Ok
+            && partition.history.is_keeping_up()
+            && partition.history.commits().len() > 1
+        {
+            active_members.extend(partition.sample.member);
+        }
+    }
+
+    for partition in partitions {
+        if partition.reason == Reason::NoNewRecords
+            && let Some(member) = partition.sample.member
+            && active_members.contains(&member)
+        {
+            partition.reason = Reason::BeganAtEnd;
+            partition.lag = 0;
+        }
+    }
+}
+
+fn find_losses(sample: &Sample<'_>, partitions: &mut [Judged<'_>]) {
+    let is_assignment_known = !sample.is_rebalancing
+        && sample
+            .partitions
+            .iter()
+            .any(|partition| partition.member.is_some());
+
+    // Without an assignment, the commits that have been seen tell which topics a running group reads.
+    let mut read_topics = BTreeSet::new();
+    let mut is_running = false;
+    for partition in partitions.iter() {
+        if !partition.history.commits().is_empty() {
+            read_topics.insert(partition.sample.topic);
+            is_running |= !partition.reason.status().needs_attention();
+        }
+    }
+
+    for partition in partitions {
+        // A group keeps its offsets in a topic that it no longer reads, and misses nothing there.
+        let is_unread = is_running && !read_topics.contains(partition.sample.topic);
+        if partition.sample.member.is_none() && (is_assignment_known || is_unread) {
+            continue;
+        }
+        let Some(loss) = partition.find_loss() else {
+            continue;
+        };
+        if matches!(loss, Reason::DeletedSoon { .. }) && partition.reason.status().needs_attention()
+        {
+            partition.cause = Some(partition.reason);
+        }
+        partition.reason = loss;
     }
 }
 
@@ -107,34 +197,51 @@ fn sum_rates(partitions: &[Judged<'_>]) -> Option<Rates> {
     Some(sum)
 }
 
-fn judge_membership(history: &History) -> Option<Verdict> {
-    let mut verdict = Verdict {
-        status: Status::Rebalancing,
-        is_problem: true,
+fn judge_membership(history: &History, partitions: &[Judged<'_>]) -> Option<Verdict> {
+    let verdict = |status, message| Verdict {
+        status,
+        message,
         ..Verdict::default()
     };
+
+    if let Some(rebalancing_ms) = history.rebalancing_ms()
+        && rebalancing_ms >= REBALANCE_LIMIT_MS
+    {
+        let is_stuck = rebalancing_ms >= STUCK_REBALANCE_MS
+            && total_lag(partitions) > 0
+            && !partitions.iter().any(Judged::is_advancing);
+        let status = if is_stuck {
+            Status::Stalled
+        } else {
+            Status::Rebalancing
+        };
+        let time = format_duration(rebalancing_ms);
+        return Some(verdict(
+            status,
+            format!("it has not been stable for {time}"),
+        ));
+    }
     if let Some(churn_ms) = history.churn_ms() {
         let time = format_duration(churn_ms);
-        verdict.message =
-            format!("its members have changed {CHURN_CHANGES} times in the last {time}");
-        return Some(verdict);
+        let message = format!("its members have changed {CHURN_CHANGES} times in the last {time}");
+        return Some(verdict(Status::Rebalancing, message));
+    }
+    if history.rebalancing_ms().is_some() {
+        return Some(verdict(
+            Status::Watching,
+            "a rebalance is in progress".to_owned(),
+        ));
     }
 
-    let rebalancing_ms = history.rebalancing_ms()?;
-    if rebalancing_ms < REBALANCE_LIMIT_MS {
-        verdict.status = Status::Watching;
-        verdict.is_problem = false;
-        verdict.message = "a rebalance is in progress".to_owned();
-    } else {
-        verdict.message = format!(
-            "it has not been stable for {}",
-            format_duration(rebalancing_ms)
-        );
+    let change_ms = history.member_change_ms()?;
+    if change_ms >= SETTLING_MS {
+        return None;
     }
-    Some(verdict)
+    let message = format!("its members changed {} ago", format_duration(change_ms));
+    Some(verdict(Status::Watching, message))
 }
 
-/// Gives the group the status of its worst partition. A warning about one partition never hides a problem in another.
+/// Gives the group the status of its worst partition.
 fn judge_partitions(
     sample: &Sample<'_>,
     partitions: &[Judged<'_>],
@@ -144,21 +251,14 @@ fn judge_partitions(
         .iter()
         .filter(|partition| partition.reason.status() != Status::Ok)
         .collect();
-    ranked.sort_by_key(|partition| {
-        (
-            !partition.reason.is_problem(),
-            partition.reason.status(),
-            Reverse(partition.lag),
-        )
-    });
+    ranked.sort_by_key(|partition| (partition.reason.status(), Reverse(partition.lag)));
     let Some((worst, others)) = ranked.split_first() else {
         return judge_healthy(sample, partitions, rates);
     };
 
     let mut verdict = Verdict {
         status: worst.reason.status(),
-        is_problem: worst.reason.is_problem(),
-        message: describe_partition(worst),
+        message: describe_partition(worst, worst.reason),
         partition: Some(worst.sample.name()),
         blames_transaction: matches!(worst.reason, Reason::OpenTransaction { .. }),
         ..Verdict::default()
@@ -176,11 +276,16 @@ fn judge_partitions(
         return verdict;
     }
 
+    if let Some(cause) = worst.cause {
+        verdict.evidence.push(describe_partition(worst, cause));
+    }
     let mut affected = others
         .iter()
-        .filter(|partition| partition.reason.status() != Status::Watching);
+        .filter(|partition| partition.reason.status().needs_attention());
     for partition in affected.by_ref().take(MAX_EVIDENCE) {
-        verdict.evidence.push(describe_partition(partition));
+        verdict
+            .evidence
+            .push(describe_partition(partition, partition.reason));
     }
     let omitted = affected.count() as u64;
     if omitted > 0 {
@@ -207,7 +312,7 @@ fn judge_healthy(sample: &Sample<'_>, partitions: &[Judged<'_>], rates: Option<R
     let gain = rates.map_or(0.0, |rates| rates.consumed - rates.produced);
 
     verdict.message = if partitions.is_empty() && sample.members.is_empty() {
-        verdict.status = Status::Watching;
+        verdict.status = Status::Idle;
         "it has no active members and no committed offsets, so its lag is unknown".to_owned()
     } else if partitions.is_empty() {
         // Kafka Connect and schema registries use groups only to coordinate their workers.

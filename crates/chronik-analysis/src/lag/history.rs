@@ -12,6 +12,8 @@ use super::sample::{PartitionSample, Sample};
 /// This many changes of the members within `CHURN_WINDOW_MS` count as rebalancing.
 pub(super) const CHURN_CHANGES: usize = 3;
 const CHURN_WINDOW_MS: u64 = 300_000;
+/// A group that has come back this often after it was empty is a job that runs periodically.
+const PERIODIC_RETURNS: u32 = 2;
 /// The group's stall limit is the largest of those that this many rounds of commits have suggested.
 const STALL_LIMITS_KEPT: usize = 8;
 /// A pause between two samples that is no longer than this is never taken for a gap.
@@ -25,11 +27,15 @@ pub struct History {
     coordinator: u64,
     /// For how long the group has been rebalancing, if it is.
     rebalancing_ms: Option<u64>,
-    /// A hash of the member ids when the group was last stable or empty.
+    /// A hash of the member ids when the group was last stable, unless it has been empty since.
     members_hash: Option<u64>,
     member_changes_ms: VecDeque<u64>,
     was_empty: bool,
     commits_without_members: bool,
+    /// How often the group has had members or has committed after it was empty.
+    returns: u32,
+    /// Whether a partition has had two commits. A single one does not tell how long the pauses between them are.
+    knows_period: bool,
     stall_limits_ms: VecDeque<u64>,
     /// Sorted by their keys.
     partitions: Vec<(u64, PartitionHistory)>,
@@ -73,6 +79,9 @@ impl History {
         } else if self.was_empty && has_committed {
             self.commits_without_members = true;
         }
+        if self.was_empty && (has_committed || !is_empty) {
+            self.returns = self.returns.saturating_add(1);
+        }
         self.was_empty = is_empty;
     }
 
@@ -83,12 +92,19 @@ impl History {
         }
         self.rebalancing_ms = None;
 
-        // The sum does not depend on the order of the members. When the last one leaves, there is no rebalance.
+        // A job has new members in each run. That is no churn, because the group is empty in between.
+        if sample.members.is_empty() {
+            self.members_hash = None;
+            self.member_changes_ms.clear();
+            return;
+        }
+
+        // The sum does not depend on the order of the members.
         let members_hash = sample.members.iter().map(hash).fold(0, u64::wrapping_add);
         let has_changed = self
             .members_hash
             .is_some_and(|before| before != members_hash);
-        if has_changed && !sample.members.is_empty() {
+        if has_changed {
             push_bounded(&mut self.member_changes_ms, sample.at_ms, CHURN_CHANGES);
         }
         self.members_hash = Some(members_hash);
@@ -117,6 +133,7 @@ impl History {
 
             if history.record(partition, step) {
                 has_committed = true;
+                self.knows_period |= history.commits().len() > 1;
                 stall_limit_ms = stall_limit_ms.max(history.stall_limit_ms());
             }
             partitions.push((key, history));
@@ -150,6 +167,11 @@ impl History {
         self.rebalancing_ms
     }
 
+    /// Whether the group is passing its partitions on. In the first rebalance after it was empty, it is not.
+    pub(super) fn is_reassigning(&self) -> bool {
+        self.rebalancing_ms.is_some() && self.members_hash.is_some()
+    }
+
     /// Returns the time since the first of the last changes of the members, if they change too often.
     pub(super) fn churn_ms(&self) -> Option<u64> {
         let age_ms = self.last_sample_ms - self.member_changes_ms.front()?;
@@ -159,8 +181,18 @@ impl History {
         Some(age_ms)
     }
 
-    pub(super) fn commits_without_members(&self) -> bool {
-        self.commits_without_members
+    /// Returns the time since the members have last changed.
+    pub(super) fn member_change_ms(&self) -> Option<u64> {
+        Some(self.last_sample_ms - self.member_changes_ms.back()?)
+    }
+
+    /// Whether it is usual for this group to have no members.
+    pub(super) fn is_often_empty(&self) -> bool {
+        self.commits_without_members || self.returns >= PERIODIC_RETURNS
+    }
+
+    pub(super) fn knows_period(&self) -> bool {
+        self.knows_period
     }
 
     /// Returns for how long records may wait in a partition. Its member may commit less often than the others.

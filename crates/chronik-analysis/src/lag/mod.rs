@@ -6,6 +6,7 @@
 
 mod group_rules;
 mod history;
+mod pace;
 mod partition_history;
 mod partition_rules;
 mod sample;
@@ -14,5 +15,6 @@ mod wording;
 
 pub use group_rules::assess;
 pub use history::History;
+pub use pace::{Pace, judge_pace};
 pub use sample::{LogBounds, PartitionSample, Sample};
 pub use verdict::{PartitionVerdict, Rates, Status, Verdict};

@@ -16,6 +16,8 @@ const COMMIT_WINDOW_MS: u64 = 240_000;
 const MIN_COMMITS_KEPT: usize = 6;
 const MAX_COMMITS_KEPT: usize = 16;
 const START_MOVES_KEPT: usize = 4;
+/// Longer than the five minutes for which Kubernetes delays the restart of a container that keeps crashing.
+const TAKEOVER_WINDOW_MS: u64 = 600_000;
 /// Rates are means over one to two times this duration.
 const RATE_WINDOW_MS: u64 = 60_000;
 /// At a low inflow, the lag varies by this many records by chance.
@@ -29,12 +31,24 @@ pub(super) struct PartitionHistory {
     has_gap: bool,
     committed: Option<u64>,
     start: u64,
-    /// The end offset when only transaction markers followed the commit. Deleting those is no loss.
+    /// The log start offset in the sample before the latest.
+    previous_start: u64,
+    /// The end offset when the group had nothing left to consume, although its commit was lower. Deleting up to there is no loss.
     caught_up_offset: u64,
+    /// The end offset at the latest commit, or in the first sample, if the commit was then one offset short of it.
+    short_end: Option<u64>,
+    ends_in_aborted: bool,
+    /// How often the commit has moved backwards since the group last kept up.
+    rewinds: u32,
     /// A hash of the id of the member that was last assigned the partition.
     owner: Option<u64>,
+    takeovers: Option<Takeovers>,
     /// For how long records have waited without a commit, if any are waiting.
     waited_ms: Option<u64>,
+    /// The wait began before the first sample, so it may be far longer.
+    has_unseen_wait: bool,
+    /// The part of `waited_ms` in which an open transaction has held up the consumer.
+    blocked_ms: u64,
     /// The stall limit that the latest commit suggests.
     stall_limit_ms: Option<u64>,
     is_keeping_up: bool,
@@ -57,6 +71,14 @@ pub(super) struct Point {
     /// The next offset to consume.
     position: u64,
     end: u64,
+}
+
+/// The members that were given the partition one after the other while records waited, none of which has committed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Takeovers {
+    pub(super) count: u64,
+    pub(super) first_ms: u64,
+    pub(super) last_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -112,17 +134,16 @@ impl PartitionHistory {
         };
 
         let is_truncated = self.latest.is_some_and(|latest| log.end < latest.end);
-        if is_truncated || sample.committed < self.committed {
+        if is_truncated {
             *self = PartitionHistory::default();
+        } else if sample.committed < self.committed {
+            *self = PartitionHistory {
+                rewinds: self.rewinds.saturating_add(1),
+                ..PartitionHistory::default()
+            };
         }
 
-        // A new owner is not to blame for the time before it took over.
-        if step.owner.is_some() && step.owner != self.owner {
-            self.owner = step.owner;
-            self.waited_ms = self.waited_ms.and(Some(0));
-        } else if !self.has_gap {
-            self.waited_ms = self.waited_ms.map(|ms| ms + step.counted_ms);
-        }
+        self.record_owner(step);
 
         let point = Point {
             at_ms: step.at_ms,
@@ -131,6 +152,14 @@ impl PartitionHistory {
             end: log.end,
         };
         let previous = self.latest.unwrap_or(point);
+
+        // The lag until now may have held nothing to consume, so the wait begins with the new records.
+        if point.end > previous.end && (self.ends_in_aborted || self.is_one_short()) {
+            self.waited_ms = None;
+            self.takeovers = None;
+            self.has_unseen_wait = false;
+        }
+
         let has_committed = self.latest.is_some() && sample.committed > self.committed;
         if has_committed {
             self.learn_stall_limit(point);
@@ -147,15 +176,62 @@ impl PartitionHistory {
             // Without a commit only new records wait, because the consumer may have begun at the end of the log.
             self.waited_ms.get_or_insert(0);
         }
-        if sample.only_markers == Some(true) {
+        if has_committed || lag == 0 {
+            self.takeovers = None;
+        }
+        if sample.find_blocking_transaction().is_some() || self.blocked_ms > self.waited_ms() {
+            self.blocked_ms = self.waited_ms();
+        }
+        if sample.only_markers == Some(true) || sample.maybe_aborted || sample.share_lag == Some(0)
+        {
             self.caught_up_offset = log.end;
         }
+        if self.is_keeping_up {
+            self.rewinds = 0;
+        }
 
-        self.record_rates(point, log.start);
+        if self.latest.is_none() {
+            self.has_unseen_wait = lag > 0;
+        } else if has_committed || lag == 0 || self.takeovers.is_some() {
+            self.has_unseen_wait = false;
+        }
+        if self.latest.is_none() || has_committed {
+            let next = sample.committed.map(|offset| offset.saturating_add(1));
+            self.short_end = next.filter(|next| *next == log.end);
+        }
+        self.ends_in_aborted = sample.maybe_aborted;
+
+        self.record_rates(point);
+        self.record_start(point, log.start, sample.committed);
         self.latest = Some(point);
         self.committed = sample.committed;
         self.has_gap = false;
         has_committed
+    }
+
+    /// A new owner is not to blame for the time before it took over. But the takeover counts until a commit follows.
+    fn record_owner(&mut self, step: Step) {
+        self.takeovers
+            .take_if(|takeovers| step.at_ms - takeovers.last_ms > TAKEOVER_WINDOW_MS);
+
+        if step.owner.is_none() || step.owner == self.owner {
+            if !self.has_gap {
+                self.waited_ms = self.waited_ms.map(|ms| ms + step.counted_ms);
+            }
+            return;
+        }
+
+        self.owner = step.owner;
+        if self.waited_ms.is_some() {
+            self.waited_ms = Some(0);
+            let takeovers = self.takeovers.get_or_insert(Takeovers {
+                count: 0,
+                first_ms: step.at_ms,
+                last_ms: step.at_ms,
+            });
+            takeovers.count += 1;
+            takeovers.last_ms = step.at_ms;
+        }
     }
 
     /// Commits have no timestamps, and one that repeats its offset is invisible. So the commit period is only known
@@ -199,30 +275,81 @@ impl PartitionHistory {
         self.commits.push_back(commit);
     }
 
-    fn record_rates(&mut self, point: Point, start: u64) {
+    fn record_rates(&mut self, point: Point) {
         if self.latest.is_none() {
             self.rate_base = point;
             self.next_rate_base = point;
-            self.start = start;
         }
 
         if point.at_ms - self.next_rate_base.at_ms >= RATE_WINDOW_MS {
             self.rate_base = self.next_rate_base;
             self.next_rate_base = point;
         }
-        if start > self.start {
+    }
+
+    /// Kafka Streams deletes the records of a repartition topic up to the offset that it has just committed. Such a purge
+    /// follows the group and never overtakes it, so it does not count towards the rate of deletion.
+    fn record_start(&mut self, point: Point, start: u64, committed: Option<u64>) {
+        if self.latest.is_none() {
+            self.start = start;
+        }
+        self.previous_start = self.start;
+        if start <= self.start {
+            return;
+        }
+
+        self.start = start;
+        let recent_position = self.rate_base.position;
+        if committed.is_some_and(|committed| (recent_position..=committed).contains(&start)) {
+            self.start_moves.clear();
+        } else {
             let at_ms = point.at_ms;
             push_bounded(
                 &mut self.start_moves,
                 StartMove { at_ms, start },
                 START_MOVES_KEPT,
             );
-            self.start = start;
         }
     }
 
     pub(super) fn waited_ms(&self) -> u64 {
         self.waited_ms.unwrap_or(0)
+    }
+
+    /// Returns for how long the consumer could have read the records that wait.
+    pub(super) fn readable_ms(&self) -> u64 {
+        self.waited_ms().saturating_sub(self.blocked_ms)
+    }
+
+    pub(super) fn has_waiting_records(&self) -> bool {
+        self.waited_ms.is_some()
+    }
+
+    pub(super) fn has_unseen_wait(&self) -> bool {
+        self.has_unseen_wait
+    }
+
+    pub(super) fn short_end(&self) -> Option<u64> {
+        self.short_end
+    }
+
+    /// Whether the commit is one offset short of the end, and that offset was not seen to arrive after it. Many applications
+    /// commit the offset of their last record instead of the next, and look like this whenever they have caught up.
+    pub(super) fn is_one_short(&self) -> bool {
+        self.latest
+            .is_some_and(|latest| self.short_end == Some(latest.end))
+    }
+
+    pub(super) fn rewinds(&self) -> u32 {
+        self.rewinds
+    }
+
+    pub(super) fn takeovers(&self) -> Option<Takeovers> {
+        self.takeovers
+    }
+
+    pub(super) fn previous_start(&self) -> u64 {
+        self.previous_start
     }
 
     pub(super) fn stall_limit_ms(&self) -> Option<u64> {

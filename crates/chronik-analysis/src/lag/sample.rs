@@ -9,6 +9,11 @@ pub struct Sample<'a> {
     pub is_rebalancing: bool,
     /// Whether the group's consumers join it. Others, like Flink's, assign partitions themselves and only commit.
     pub uses_membership: bool,
+    /// Whether this kind of group is known to commit at least once a minute, as Kafka Streams and share consumers do.
+    pub commits_often: bool,
+    /// Whether the group may commit in each partition only when it has filled a file, as a sink of Kafka Connect does.
+    /// Its earlier commits then say nothing about the time of the next.
+    pub commits_by_file: bool,
     /// The member ids.
     pub members: Vec<&'a str>,
     /// The partitions that have a commit or are assigned.
@@ -26,8 +31,14 @@ pub struct PartitionSample<'a> {
     pub committed: Option<u64>,
     /// None if the leader did not respond.
     pub log: Option<LogBounds>,
-    /// Whether only transaction markers follow the commit; none if that is unknown.
+    /// Whether only transaction markers and aborted records follow the commit; none if that is unknown.
     pub only_markers: Option<bool>,
+    /// What follows the commit is part of an aborted transaction, unless another producer has written in between.
+    pub maybe_aborted: bool,
+    /// The broker's count for a share group, which leaves out the records that are acknowledged beyond the commit.
+    pub share_lag: Option<u64>,
+    /// The age of the oldest unconsumed record, by its timestamp.
+    pub age_ms: Option<u64>,
     /// Whether the cleanup policy is `compact` alone.
     pub only_compacted: bool,
 }
@@ -48,7 +59,20 @@ impl PartitionSample<'_> {
             return Some(0);
         }
         let next = self.committed.unwrap_or(0).max(log.start);
-        Some(log.end.saturating_sub(next))
+        let offsets = log.end.saturating_sub(next);
+        Some(self.share_lag.map_or(offsets, |lag| lag.min(offsets)))
+    }
+
+    /// Returns the first offset of the open transaction that holds up the consumer, if one does.
+    ///
+    /// The marker of the previous transaction may lie between the commit and the open one. A consumer that has committed
+    /// beyond the last stable offset reads uncommitted records, and no transaction holds it up.
+    pub(super) fn find_blocking_transaction(&self) -> Option<u64> {
+        let log = self.log?;
+        let committed = self.committed?;
+        let next = committed..=committed.saturating_add(1);
+        log.last_stable
+            .filter(|offset| *offset < log.end && next.contains(offset))
     }
 
     pub fn name(&self) -> String {

@@ -1,31 +1,37 @@
 //! The result of judging a consumer group.
 
-/// The rule that matched. If several do, the first in this order counts.
+/// The rule that matched, the most harmful first. If several match, the first counts.
+///
+/// The statuses up to `Skewed` are problems. Those up to `Behind` are warnings, because some healthy applications have
+/// them too. With `Watching` and `Idle` the facts do not decide.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
     /// Records were deleted before the group consumed them.
     DataLost,
     /// The group is about to miss records.
     AtRisk,
-    Rebalancing,
-    /// Records wait, and no consumer is running.
-    Stopped,
-    NoCommits,
     Stalled,
     Slow,
     /// Stalled or slow, but only on one member or on the busiest partitions.
     Skewed,
+    Rebalancing,
+    /// Records wait, and no consumer is running.
+    Stopped,
+    /// Records wait, and the group has not been seen to commit. It may hang, commit rarely, or keep its offsets elsewhere.
+    NoCommits,
+    /// The group does not fall further behind, but it does not catch up either.
+    Behind,
     /// Too little is known yet.
     #[default]
     Watching,
+    /// There may be nothing to consume, and only new records would tell.
+    Idle,
     Ok,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Verdict {
     pub status: Status,
-    /// False for `Ok` and `Watching`, and for a mere warning.
-    pub is_problem: bool,
     /// The reason with its numbers, as a clause.
     pub message: String,
     /// The partition that is affected most, as `TOPIC/PARTITION`.
@@ -50,6 +56,8 @@ pub struct PartitionVerdict {
     pub status: Status,
     /// The age of the oldest unconsumed record, interpolated from earlier end offsets.
     pub estimated_lag_ms: Option<u64>,
+    /// The partition has no commit because its consumer began at the end of the log, so it has no lag.
+    pub began_at_end: bool,
 }
 
 /// Records per second.
@@ -60,16 +68,18 @@ pub struct Rates {
 }
 
 impl Status {
-    pub const ALL: [Status; 10] = [
+    pub const ALL: [Status; 12] = [
         Status::DataLost,
         Status::AtRisk,
-        Status::Rebalancing,
-        Status::Stopped,
-        Status::NoCommits,
         Status::Stalled,
         Status::Slow,
         Status::Skewed,
+        Status::Rebalancing,
+        Status::Stopped,
+        Status::NoCommits,
+        Status::Behind,
         Status::Watching,
+        Status::Idle,
         Status::Ok,
     ];
 
@@ -77,15 +87,26 @@ impl Status {
         match self {
             Status::DataLost => "DATA_LOST",
             Status::AtRisk => "AT_RISK",
-            Status::Rebalancing => "REBALANCING",
-            Status::Stopped => "STOPPED",
-            Status::NoCommits => "NO_COMMITS",
             Status::Stalled => "STALLED",
             Status::Slow => "SLOW",
             Status::Skewed => "SKEWED",
+            Status::Rebalancing => "REBALANCING",
+            Status::Stopped => "STOPPED",
+            Status::NoCommits => "NO_COMMITS",
+            Status::Behind => "BEHIND",
             Status::Watching => "WATCHING",
+            Status::Idle => "IDLE",
             Status::Ok => "OK",
         }
+    }
+
+    pub fn is_problem(self) -> bool {
+        self <= Status::Skewed
+    }
+
+    /// Whether this is a problem or a warning.
+    pub fn needs_attention(self) -> bool {
+        self <= Status::Behind
     }
 
     /// A name that this version does not know is `Watching`, never `Ok`.

@@ -2,13 +2,13 @@
 
 use super::partition_rules::{Judged, Reason};
 
-pub(super) fn describe_partition(partition: &Judged<'_>) -> String {
+pub(super) fn describe_partition(partition: &Judged<'_>, reason: Reason) -> String {
     let name = partition.sample.name();
     let lag = format_count(partition.lag, "record");
     let waited = format_duration(partition.history.waited_ms());
     let committed = partition.sample.committed.unwrap_or(0);
 
-    match partition.reason {
+    match reason {
         Reason::Deleted { records } => {
             let records = format_count(records, "record");
             format!("{name} has lost {records} that the group had not consumed")
@@ -24,13 +24,32 @@ pub(super) fn describe_partition(partition: &Judged<'_>) -> String {
         ),
         Reason::NoConsumer => format!("{name} lags by {lag}, and is assigned to no member"),
         Reason::NoCommitYet => format!("{name} has no commit yet, and lags by at most {lag}"),
-        Reason::NeverCommits => {
+        Reason::NoNewRecords => format!(
+            "{name} has no commit and no new records, so its consumer may have begun at the end of the log"
+        ),
+        Reason::Silent if partition.sample.committed.is_some() => format!(
+            "{name} has been at offset {committed} for {waited}, and lags by {lag}; its consumer either hangs or commits rarely"
+        ),
+        Reason::NeverCommits | Reason::Silent => {
             format!("{name} has no commit, although new records have waited for {waited}")
         }
         Reason::Stalled => {
             format!("{name} has been at offset {committed} for {waited}, and lags by {lag}")
         }
-        Reason::OpenTransaction { first_offset } => format!(
+        Reason::CrashLoop { members } => format!(
+            "{name} lags by {lag}, and {members} members in a row have failed to get past offset {committed}"
+        ),
+        Reason::NewOwner => {
+            format!("{name} lags by {lag}, and its new member has not committed yet")
+        }
+        Reason::Behind { by_ms } => format!(
+            "{name} lags by {lag}, and its consumer stays about {} behind",
+            format_duration(by_ms)
+        ),
+        Reason::MaybeAborted => format!(
+            "{name} ends in an aborted transaction, so it may have no record left to consume"
+        ),
+        Reason::OpenTransaction { first_offset, .. } => format!(
             "{name} has waited for {waited} for the open transaction at offset {first_offset}"
         ),
         Reason::Growing => {
@@ -48,10 +67,16 @@ pub(super) fn describe_partition(partition: &Judged<'_>) -> String {
         Reason::MaybeMarker => {
             format!("{name} lags by one offset, which may be a transaction marker")
         }
+        Reason::MaybeOffByOne => format!(
+            "the commit in {name} is one offset short of the end, so its consumer may commit its last record instead of the next"
+        ),
+        Reason::Rewound { times } => format!(
+            "{name} lags by {lag}, and its commit has moved backwards {times} times without catching up"
+        ),
         Reason::TooFewCommits => {
             format!("{name} lags by {lag}, and has had too few commits to show a trend")
         }
-        Reason::CatchingUp | Reason::KeepingUp | Reason::CaughtUp => {
+        Reason::BeganAtEnd | Reason::CatchingUp | Reason::KeepingUp | Reason::CaughtUp => {
             format!("{name} lags by {lag}")
         }
     }

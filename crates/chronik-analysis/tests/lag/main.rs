@@ -1,5 +1,6 @@
 //! The lag rules on a given clock: healthy patterns raise no alarm, and each fault gets its verdict in time.
 
+mod frameworks;
 mod world;
 
 use chronik_analysis::lag::{History, LogBounds, PartitionSample, Sample, Status, assess};
@@ -120,22 +121,11 @@ const FAULTS: &[Fault] = &[
         message: "no active members",
     },
     Fault {
-        name: "a rebalance does not end",
-        inject: |world| {
-            world.set_all(|flow| flow.capacity = 0.0);
-            world.group.is_rebalancing = true;
-        },
-        quiet: 59,
-        within: 70,
-        status: Status::Rebalancing,
-        message: "has not been stable",
-    },
-    Fault {
         name: "a transaction stays open",
         inject: |world| world.flows[3].last_stable = Some(12_000),
         quiet: 24,
         within: 50,
-        status: Status::Stalled,
+        status: Status::Behind,
         message: "open transaction at offset 12000",
     },
     Fault {
@@ -244,7 +234,7 @@ fn the_stall_limit_is_ninety_seconds_until_the_commit_period_is_known() {
     let mut world = World::new(0);
     world.set_all(|flow| flow.capacity = 0.0);
     assert_eq!(world.verdict_after(89).status, Status::Watching);
-    assert_eq!(world.verdict_after(2).status, Status::Stalled);
+    assert_eq!(world.verdict_after(2).status, Status::NoCommits);
 
     let mut world = World::new(0);
     world.set_all(|flow| flow.commit_period_ms = 60_000);
@@ -255,7 +245,7 @@ fn the_stall_limit_is_ninety_seconds_until_the_commit_period_is_known() {
 }
 
 #[test]
-fn a_missing_commit_is_a_problem_once_new_records_have_waited() {
+fn a_missing_commit_is_a_warning_once_new_records_have_waited() {
     let mut world = World::new(0);
     world.set_all(|flow| {
         flow.sample.committed = None;
@@ -264,18 +254,20 @@ fn a_missing_commit_is_a_problem_once_new_records_have_waited() {
         flow.inflow = |second| if second < 300 { 0.0 } else { 1.0 };
     });
 
-    for (seconds, is_problem) in [(0, false), (385, false), (10, true)] {
-        let verdict = world.verdict_after(seconds);
-        assert_eq!(
-            (verdict.status, verdict.is_problem),
-            (Status::NoCommits, is_problem)
-        );
+    for (seconds, expected) in [
+        (0, Status::Watching),
+        (20, Status::Idle),
+        (365, Status::Watching),
+        (10, Status::NoCommits),
+    ] {
+        assert_eq!(world.verdict_after(seconds).status, expected);
     }
 }
 
 #[test]
 fn a_warning_does_not_hide_a_problem() {
     let mut world = World::new(0);
+    world.run(60);
     world.set_all(|flow| flow.capacity = 0.0);
     world.flows[0].sample.member = None;
     assert_eq!(world.verdict_after(100).status, Status::Stalled);
@@ -302,11 +294,7 @@ fn a_group_without_members_is_alive_while_it_commits() {
     world.assert_no_alarm(600, "checkpoints");
 
     world.set_all(|flow| flow.capacity = 0.0);
-    let verdict = world.verdict_after(200);
-    assert_eq!(
-        (verdict.status, verdict.is_problem),
-        (Status::Stopped, false)
-    );
+    assert_eq!(world.verdict_after(200).status, Status::Stopped);
 }
 
 #[test]
@@ -348,8 +336,8 @@ fn a_member_that_takes_its_partitions_in_turns_is_judged_by_its_total() {
 fn a_marker_at_the_end_is_not_lag() {
     for (only_markers, expected) in [
         (Some(true), Status::Ok),
-        (None, Status::Watching),
-        (Some(false), Status::Stalled),
+        (None, Status::Idle),
+        (Some(false), Status::NoCommits),
     ] {
         let mut world = World::new(0);
         world.set_all(|flow| {
@@ -364,6 +352,15 @@ fn a_marker_at_the_end_is_not_lag() {
         world.flows[0].sample.only_markers = Some(false);
         assert_eq!(world.poll().status == Status::Ok, expected == Status::Ok);
     }
+}
+
+#[test]
+fn a_purge_between_the_two_reads_of_a_sample_is_no_loss() {
+    let mut world = World::new(0);
+    world.run(62);
+    world.flows[0].start = 6100;
+    assert_eq!(world.poll().status, Status::Ok);
+    assert_eq!(world.poll().status, Status::DataLost);
 }
 
 #[test]

@@ -123,9 +123,10 @@ impl Flow {
     fn advance(&mut self, now_ms: u64) {
         let seconds = TICK_MS as f64 / 1000.0;
         self.end += (self.inflow)(now_ms / 1000) * seconds;
+        let end = self.end.floor();
         let readable = self
             .last_stable
-            .map_or(self.end.floor(), |offset| offset as f64);
+            .map_or(end, |offset| end.min(offset as f64));
         self.position = (self.position + self.capacity * seconds).min(readable);
 
         // Members do not commit at the same moment.
@@ -146,7 +147,7 @@ impl Flow {
             sample.log = Some(LogBounds {
                 start: self.start,
                 end: self.end as u64,
-                last_stable: self.last_stable,
+                last_stable: self.last_stable.map(|offset| offset.min(self.end as u64)),
             });
         }
         sample

@@ -270,7 +270,7 @@ def lookups_are_limited():
 def hostile_expressions_are_stopped():
     create("json", {"value": '{"price":"x","count":100000000000}'}, {"value": "[" * 100_000 + "]" * 100_000})
     for expression in [".value.price * .value.count > 9", "def f: 1 + f; f", "def f: f; f"]:
-        ctl("consume", "json", "--where", expression, code=2, says="at partition 0, offset 0")
+        ctl("consume", "json", "--until", "1", "--where", expression, code=1, says="offset 0 of json/0 is skipped")
     ctl("consume", "json", "--where", "(" * 50_000 + "." + ")" * 50_000, code=2, says="too complex")
     equal([0], offsets("json", "--where", ".value.price", code=1, says="skipped 1 record"), "beside deep JSON")
     create("cut", {"value": r'["\ud83d\ude00\\ud83d\ud83d"]'})

@@ -130,7 +130,7 @@ def avro(topic, settings):
         "created_at": CREATED_AT,
         "signature": b"\x00\xff",
     }
-    shown = {**order, "created_at": 1795287340123, "signature": {"hex": "00ff"}}
+    shown = {**order, "created_at": "2026-11-21T18:55:40.123Z", "signature": {"hex": "00ff"}}
 
     serializer = AvroSerializer(registry.client(), Schema(source, "AVRO", [customer]), conf={**BY_TOPIC, **settings})
     check_both_ways(topic, serializer, AvroDeserializer(registry.client(), conf=BY_TOPIC), order, shown)
@@ -205,6 +205,7 @@ def json_schema(topic, settings):
     deserializer = JSONDeserializer(None, schema_registry_client=registry.client(), conf=BY_TOPIC)
     check_both_ways(topic, serializer, deserializer, order, {**order, "total": Decimal("-12.1")})
     check_search(topic)
+    ctl("produce", topic, *registry.flags, "--value-as=registry", stdin='{"customer":{}}', code=2, says="at .customer")
 
 
 def login_is_required():

@@ -4,7 +4,7 @@ restored_pipeline.py run    BOOTSTRAP COMMAND...
 restored_pipeline.py finish BOOTSTRAP
 
 `run` feeds the topic `input` and copies it to `output` in transactions, for as long as COMMAND makes a backup.
-`finish` lets the copier continue from its committed offsets, and expects every input among the committed outputs.
+`finish` lets the copier continue from its committed offsets, and expects every input once among the committed outputs.
 """
 
 import itertools
@@ -117,12 +117,11 @@ def finish(bootstrap):
     values = {}
     for topic in ["input", "output"]:
         consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in PARTITIONS])
-        values[topic] = {record.value() for record in read_until(consumer, is_last)}
+        values[topic] = sorted(record.value() for record in read_until(consumer, is_last))
     consumer.close()
 
     equal_records(True, len(values["input"]) > ROUNDS_BEFORE_BACKUP * len(PARTITIONS), "the inputs are restored")
-    equal_records(set(), values["input"] - values["output"], "skipped inputs")
-    equal_records(False, b"aborted" in values["output"], "an aborted record is visible")
+    equal_records(values["input"], values["output"], "the outputs")
 
 
 {"run": run, "finish": finish}[sys.argv[1]](*sys.argv[2:])

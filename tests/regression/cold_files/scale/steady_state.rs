@@ -179,7 +179,14 @@ fn create_retained(node: &Node, name: &'static str, partitions: usize, bytes: u6
 }
 
 fn configure(node: &Node, topic: &str, settings: &[&str]) {
-    let command = ["config", "set", "--topic", topic, "--yes"];
+    let command = [
+        "config",
+        "set",
+        "--topic",
+        topic,
+        "--yes",
+        "--accept-data-loss",
+    ];
     run_ctl(node, &[&command[..], settings].concat());
 }
 

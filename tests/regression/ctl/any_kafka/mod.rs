@@ -65,12 +65,12 @@ fn a_bootstrap_address_is_enough_for_one_kafka_node() {
         "wait healthy --within 1m",
         "status",
         "topic describe orders",
-        "quota set --user alice --producer-byte-rate 1MiB/s --yes",
-        "group lag",
+        "quota set --user alice producer_byte_rate=1MiB/s --yes",
+        "group list",
         "top",
         "txn list",
         "rebalance plan --goal traffic",
-        "node maintenance status",
+        "node list",
     ] {
         let ended = ctl(line);
         assert_eq!(ended.code, 0, "{line}: {ended:?}");
@@ -142,7 +142,7 @@ fn run_every_verb(broker: Broker, mut cluster: Cluster, dir: &TestDir) {
 
 /// Creates `orders` with ten records, of which the group `billing` has read four, and the user who may only describe.
 fn create_fixture(console: &mut Console<'_>, cluster: &Cluster) {
-    console.succeed("health --wait=90s --expect-nodes 3");
+    console.succeed("wait healthy --within 90s --expect-nodes 3");
     console.succeed("topic create orders payments -p 3 -r 3 --config min.insync.replicas=2 --yes");
     cluster.await_preferred_leaders(&ALL, "orders").unwrap();
     console.succeed("produce orders --partition 0 --file records");
@@ -154,7 +154,7 @@ fn create_fixture(console: &mut Console<'_>, cluster: &Cluster) {
     console.succeed(&format!(
         "acl create --allow {DESCRIBER} --operation describe --topic * --group * --transactional-id * --cluster --yes"
     ));
-    console.succeed("quota set --user bulk --producer-byte-rate 4KiB/s --yes");
+    console.succeed("quota set --user bulk producer_byte_rate=4KiB/s --yes");
     console.succeed(&format!("context add source -b {}", cluster.bootstrap()));
 }
 

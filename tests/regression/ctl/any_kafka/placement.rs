@@ -13,7 +13,6 @@ pub(super) fn run(console: &mut Console<'_>) {
     let mut expect =
         |line: &str, codes: &[i32]| console.expect(line, if has_mover { codes } else { &[2] });
     expect("rebalance plan --goal leaders --save plan.json", &[0]);
-    expect("rebalance diff plan.json", &[0]);
     expect("rebalance verify plan.json", &[0, 10]);
     expect("rebalance apply plan.json --dry-run", &[0]);
     expect("rebalance status", &[0]);
@@ -21,12 +20,10 @@ pub(super) fn run(console: &mut Console<'_>) {
     expect("topic set-replication-factor orders -r 4 --dry-run", &[11]);
     expect("node drain 2 --dry-run", &[11]);
     expect("node undrain 2 --dry-run", &[0]);
-    expect("node maintenance status", &[0]);
     expect("node maintenance start 2 --dry-run", &[0]);
     expect("node maintenance stop 9 --yes", &[1]);
     for verb in [
         "wait operation",
-        "rebalance wait",
         "rebalance pause",
         "rebalance resume",
         "rebalance cancel",
@@ -44,7 +41,7 @@ pub(super) fn run(console: &mut Console<'_>) {
         // Neither leaves a record that would block the next situation.
         console.deny("topic set-replication-factor orders -r 2 --checks warn --yes");
         console.deny("node maintenance start 2 --yes");
-        let status = console.data("node maintenance status");
+        let status = console.data("node list");
         console.check(status["nodes"][1]["maintenance_ms"].is_null(), &status);
     }
 }

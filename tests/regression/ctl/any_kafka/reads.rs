@@ -32,19 +32,12 @@ fn check_health(console: &mut Console<'_>) {
     console.expect(&format!("wait caught-up --within {within}"), &[verdict]);
     console.succeed("wait leader orders/0 --within 90s");
 
-    for line in ["health", "cluster health"] {
-        console.expect(line, &[verdict]);
-    }
+    console.expect("health", &[verdict]);
     for line in ["explain node 3", "explain partition orders/0"] {
         let ended = console.succeed(line);
         console.check(ended.stdout.contains("NODE_UNREACHABLE") == is_down, &ended);
     }
-    for line in [
-        "status",
-        "cluster status",
-        "node describe 1",
-        "events --for 1s",
-    ] {
+    for line in ["status", "node describe 1", "events --for 1s"] {
         console.succeed(line);
     }
     console.expect("check nodes", if is_down { &[1, 2] } else { &[0] });
@@ -97,8 +90,8 @@ fn check_topics(console: &mut Console<'_>) {
 
     for line in [
         "partition describe orders/0",
-        "partition reassignments",
-        "leaders show",
+        "partition list --only reassigning",
+        "partition list --only not-preferred",
     ] {
         console.succeed(line);
     }
@@ -113,7 +106,7 @@ fn check_groups(console: &mut Console<'_>) {
         &expected,
     );
 
-    let lags = console.data("group lag billing");
+    let lags = console.data("group list billing");
     console.check_equal(&lags["groups"][0]["lag"], &expected[2]);
 
     let listed = console.succeed("group list");
@@ -123,9 +116,10 @@ fn check_groups(console: &mut Console<'_>) {
 
 fn check_top(console: &mut Console<'_>) {
     for (line, expected) in [
-        ("top topics", "orders"),
+        ("topic list ord* --sort rate", "orders"),
+        ("topic list --sort in --sample 100ms", "orders"),
         ("top partitions --topic orders", "orders/0"),
-        ("top groups --topic orders --sample 1s", "billing"),
+        ("group list --topic orders --for 1s", "billing"),
         ("topic describe orders", "billing"),
     ] {
         let ended = console.succeed(line);
@@ -169,10 +163,10 @@ fn check_further_rights(console: &mut Console<'_>) {
         ("config get --topic orders --changed", "min.insync.replicas"),
         ("quota list", "bulk"),
         ("export", "min.insync.replicas"),
-        ("consume orders --partitions 0 --count 10", "record"),
-        ("consume orders --from-node 1 --stale", "record"),
-        ("consume orders --from-node 2 --stale --from 1d", "record"),
-        ("top keys orders --over 1d --for 1m", "10 records"),
+        ("consume orders --partition 0 --limit 10", "record"),
+        ("consume orders --node 1 --stale", "record"),
+        ("consume orders --node 2 --stale --from 1d", "record"),
+        ("top keys orders --since 1d --for 1m", "10 records"),
     ] {
         if console.situation == Situation::DescribeOnly {
             console.deny(line);
@@ -193,8 +187,8 @@ fn check_further_rights(console: &mut Console<'_>) {
     console.check(exported.stdout.contains("\"orders/0\" = 4"), &exported);
 
     // A migration has tests of its own. Here the source is the same cluster, so its records must match.
-    let verify = "migrate verify --from source --regex ^orders$";
-    let check = "migrate check --from source --regex ^orders$";
+    let verify = "migrate verify source --regex ^orders$";
+    let check = "migrate check source --regex ^orders$";
     if console.situation == Situation::DescribeOnly {
         console.expect(verify, &[1, NO]);
         console.expect(check, &[0, 1, NO]);

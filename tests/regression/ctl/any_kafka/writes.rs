@@ -30,8 +30,8 @@ fn change_topic(console: &mut Console<'_>) {
     console.succeed("topic alter scratch --set retention.ms=30d --yes");
     console.succeed("config set --topic scratch max.message.bytes=123456 --yes");
     console.succeed("produce scratch --partition 0 --file records");
-    console.succeed("partition reassign scratch/0 --to 2 --yes");
-    console.succeed("partition reassign scratch/1 --to 1 --yes");
+    console.succeed("partition reassign scratch/0 --to-node 2 --yes");
+    console.succeed("partition reassign scratch/1 --to-node 1 --yes");
     console.succeed("leaders balance --yes");
 
     let topics = console.referee.topics();
@@ -63,7 +63,7 @@ fn change_topic(console: &mut Console<'_>) {
 fn change_access(console: &mut Console<'_>) {
     console.succeed("user create alice --password-file password --yes");
     console.succeed("user set-password alice --password-file password --iterations 5000 --yes");
-    console.succeed("quota set --user alice --consumer-byte-rate 7KiB/s --yes");
+    console.succeed("quota set --user alice consumer_byte_rate=7KiB/s --yes");
     let users = console.referee.users();
     console.check(users.contains("iterations=5000"), &users);
     console.check(users.contains("consumer_byte_rate=7168"), &users);
@@ -80,10 +80,10 @@ fn change_access(console: &mut Console<'_>) {
 }
 
 fn apply_and_undo(console: &mut Console<'_>) {
-    console.expect("diff -f kafka.toml", &[10]);
+    console.expect("diff kafka.toml", &[10]);
 
     for (line, is_applied) in [
-        ("apply -f kafka.toml --yes", true),
+        ("apply kafka.toml --yes", true),
         ("journal undo --yes", false),
     ] {
         console.succeed(line);
@@ -105,7 +105,7 @@ fn check_denials(console: &mut Console<'_>) {
         "topic alter orders --set retention.ms=30d --yes",
         "config set --topic orders max.message.bytes=123456 --yes",
         "produce orders --partition 0 --file records",
-        "partition reassign orders/0 --to 1,2 --checks warn --yes",
+        "partition reassign orders/0 --to-node 1,2 --checks warn --yes",
         "topic trim orders --partition 0 --before 3 --yes",
         "group seek billing --topic orders --partition 0 --to 7 --yes",
         "group delete billing --yes",
@@ -113,12 +113,12 @@ fn check_denials(console: &mut Console<'_>) {
         "user create alice --password-file password --yes",
         "user set-password watcher --password-file password --yes",
         "user delete watcher --checks warn --yes",
-        "quota set --user alice --consumer-byte-rate 7KiB/s --yes",
+        "quota set --user alice consumer_byte_rate=7KiB/s --yes",
         "quota delete --user bulk --yes",
         "acl create --allow alice --operation read --topic orders --yes",
         "acl delete --principal watcher --yes",
-        "diff -f kafka.toml",
-        "apply -f kafka.toml --yes",
+        "diff kafka.toml",
+        "apply kafka.toml --yes",
     ] {
         console.deny(line);
     }

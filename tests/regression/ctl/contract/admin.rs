@@ -420,14 +420,13 @@ fn transfer_leadership(
 ) -> Outcome {
     find(cluster, group)?;
     let blocked = |message: &str| {
-        Err(AdminError::new(Code::Blocked, message)
-            .hint(format!("chronikctl raft status --group {group}")))
+        Err(AdminError::new(Code::Blocked, message).hint(format!("chronikctl raft status {group}")))
     };
     match (to, term) {
         (_, term) if term != 7 => {
             let message = format!("the Raft group is in term 7, not in term {term}");
             Err(AdminError::new(Code::Stale, message)
-                .hint(format!("chronikctl raft status --group {group}")))
+                .hint(format!("chronikctl raft status {group}")))
         }
         (9, _) => blocked("NOT_A_VOTER: node 9 is not a voter of the Raft group"),
         (3, _) if cluster.is_degraded() => blocked("TARGET_UNREACHABLE: node 3 is unreachable"),
@@ -475,7 +474,7 @@ fn change_member(cluster: &FakeCluster, request: ChangeMemberRequest) -> Outcome
     let blocked = |check: &str, message: &str| {
         Err(
             AdminError::new(Code::Blocked, format!("{check}: {message}"))
-                .hint(format!("chronikctl raft status --group {}", request.group)),
+                .hint(format!("chronikctl raft status {}", request.group)),
         )
     };
 

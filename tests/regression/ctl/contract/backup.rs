@@ -123,6 +123,7 @@ fn content() -> BackupContent {
             offsets: 60,
             objects: 2,
             bytes: 60 << 10,
+            missing_partitions: Vec::new(),
         }],
     }
 }

@@ -15,14 +15,11 @@ use serde_json::Value;
 use super::environment::{Invocation, Operator, TestEnv};
 
 /// Commands that carry the state they were planned for: each is rejected once that state is stale.
-const EXPECTS_A_STATE: [&str; 4] = [
-    "raft step-down",
-    "raft transfer",
-    "rebalance apply",
-    "topic delete",
-];
+const EXPECTS_A_STATE: [&str; 3] = ["raft step-down", "rebalance apply", "topic delete"];
 /// The monitoring command, which has its own exit codes and output format.
 const MONITOR: &str = "check";
+/// The fake cluster's only consumer group is stopped, which is a negative result of this command.
+const ALWAYS_NEGATIVE: &str = "explain group";
 /// Producing has no plan: records are sent as they are read.
 const DATA: &str = "produce";
 
@@ -82,7 +79,8 @@ impl CommandContract<'_> {
 
         // An empty result is reported on standard error.
         let says_something = !first.stdout.is_empty() || !first.stderr.is_empty();
-        if first.code != 0 || !says_something || first.line.contains(" -o ") {
+        let code = if self.path == ALWAYS_NEGATIVE { 10 } else { 0 };
+        if first.code != code || !says_something || first.line.contains(" -o ") {
             failures.push(format!(
                 "`{}` has no human-readable output: {first:?}",
                 first.line
@@ -97,9 +95,7 @@ impl CommandContract<'_> {
             return Vec::new();
         };
 
-        let is_json = |invocation: &&Invocation| {
-            invocation.line.contains("-o json") || invocation.line.contains("-f json")
-        };
+        let is_json = |invocation: &&Invocation| invocation.line.contains("-o json");
         let mut shown = self
             .invocations
             .iter()
@@ -254,7 +250,6 @@ impl CommandContract<'_> {
     /// Runs the same command line in another context, with JSON output if the command has it.
     fn in_context(&self, context: &str, line: &str) -> Invocation {
         let form = match self.path {
-            MONITOR => "-f json",
             "events" | "consume" => "-o jsonl",
             "tui" => "",
             _ => "-o json",

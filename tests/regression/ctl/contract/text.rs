@@ -15,8 +15,21 @@ pub(super) fn preparations(golden: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the command lines of a golden file.
 pub(super) fn typed(golden: &str) -> Vec<String> {
-    let lines = golden.lines().filter_map(|line| line.strip_prefix(PROMPT));
-    lines.map(str::to_owned).collect()
+    let lines: Vec<&str> = golden.lines().collect();
+    let mut typed = Vec::new();
+    for (number, line) in lines.iter().enumerate() {
+        // A command's output may end with a suggestion of what to run next, which has the same prompt.
+        let follows_output = number >= 2
+            && lines[number - 1].is_empty()
+            && !lines[number - 2].starts_with("--- exit")
+            && !lines[number - 2].starts_with(PROMPT);
+        if let Some(command) = line.strip_prefix(PROMPT)
+            && !follows_output
+        {
+            typed.push(command.to_owned());
+        }
+    }
+    typed
 }
 
 /// Splits a line into words; text in single quotes is one word.

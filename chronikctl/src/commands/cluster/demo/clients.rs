@@ -47,10 +47,11 @@ impl Target {
         })
     }
 
-    pub(super) async fn connect(&self) -> Result<Kafka, Failure> {
+    pub(super) async fn connect(&self, client_id: &str) -> Result<Kafka, Failure> {
         Kafka::connect_to_cluster(
             &self.bootstrap,
             &self.cluster_id,
+            client_id,
             self.timeouts,
             &self.login,
         )
@@ -69,7 +70,7 @@ pub(super) async fn run_producer(target: &Target, stream: &Stream) {
     let mut last_error = String::new();
     loop {
         let Err(failure) = produce(target, stream, &mut sequence).await;
-        back_off(stream.topic, failure, &mut last_error).await;
+        back_off(stream.source, failure, &mut last_error).await;
     }
 }
 
@@ -77,12 +78,13 @@ pub(super) async fn run_producer(target: &Target, stream: &Stream) {
 pub(super) async fn run_consumer(
     target: &Target,
     subscriber: &Subscriber,
+    client_id: &str,
     member: &mut Member<'_>,
 ) {
     let mut last_error = String::new();
     loop {
-        let Err(failure) = Box::pin(consume(target, subscriber, member)).await;
-        back_off(subscriber.group, failure, &mut last_error).await;
+        let Err(failure) = Box::pin(consume(target, subscriber, client_id, member)).await;
+        back_off(client_id, failure, &mut last_error).await;
     }
 }
 
@@ -101,7 +103,7 @@ async fn produce(
     stream: &Stream,
     sequence: &mut u64,
 ) -> Result<Infallible, Failure> {
-    let mut kafka = target.connect().await?;
+    let mut kafka = target.connect(stream.source).await?;
     let mut producer = Producer::start(&mut kafka).await;
     let mut ticks = interval(TICK);
     // No burst follows an outage.
@@ -143,9 +145,10 @@ async fn produce(
 async fn consume(
     target: &Target,
     subscriber: &Subscriber,
+    client_id: &str,
     member: &mut Member<'_>,
 ) -> Result<Infallible, Failure> {
-    let mut kafka = target.connect().await?;
+    let mut kafka = target.connect(client_id).await?;
     let topic = subscriber.stream.topic;
     loop {
         let (partitions, committed) = member.join(&mut kafka).await?;

@@ -7,7 +7,7 @@ mod shop;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use chronik_admin::Code;
+use chronik_admin::{CTL_CLIENT_ID, Code};
 use chronik_context::ContextFile;
 use chronik_local::Launch;
 use futures_util::future::join_all;
@@ -108,7 +108,7 @@ async fn create_topics(target: &Target, replicas: i16) -> Result<(), Failure> {
             .into(),
     });
 
-    let mut kafka = target.connect().await?;
+    let mut kafka = target.connect(CTL_CLIENT_ID).await?;
     for created in topics::create(&mut kafka, &wanted, false).await? {
         if let Err(failure) = created.outcome
             && failure.error.code != Code::AlreadyExists
@@ -133,17 +133,18 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     let mut members = Vec::new();
 
     for subscriber in &SUBSCRIBERS {
-        for _ in 0..subscriber.members {
+        for number in 1..=subscriber.members {
+            let client_id = format!("{}-{number}", subscriber.group);
             let member = Member::new(subscriber.group, subscriber.stream.topic);
-            members.push((subscriber, member));
+            members.push((subscriber, client_id, member));
         }
     }
 
     let producers = join_all(STREAMS.map(|stream| clients::run_producer(target, stream)));
     let consumers = members.iter_mut();
-    let consumers = join_all(
-        consumers.map(|(subscriber, member)| clients::run_consumer(target, subscriber, member)),
-    );
+    let consumers = join_all(consumers.map(|(subscriber, client_id, member)| {
+        clients::run_consumer(target, subscriber, client_id, member)
+    }));
     tokio::select! {
         _ = producers => {}
         _ = consumers => {}
@@ -155,8 +156,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     }
 
     // Otherwise the next run would wait for the sessions of these members to expire.
-    let leaves = members.iter_mut().map(|(_, member)| async move {
-        let mut kafka = target.connect().await?;
+    let leaves = members.iter_mut().map(|(_, client_id, member)| async move {
+        let mut kafka = target.connect(client_id).await?;
         member.leave(&mut kafka, &Offsets::new()).await
     });
     _ = timeout(LEAVE_TIMEOUT, join_all(leaves)).await;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 pub(super) struct Stream {
     pub(super) topic: &'static str,
     pub(super) partitions: i32,
-    /// The value of the header `source`.
+    /// The producer's client id, and the value of the header `source`.
     pub(super) source: &'static str,
     /// Records per second, on average.
     mean_rate: f64,

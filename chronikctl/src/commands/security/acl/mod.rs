@@ -2,12 +2,12 @@
 
 mod selection;
 
-use chronik_admin::Code;
 use chronik_admin::v1::{self, AclsChanged, CreateAclsRequest, DeleteAclsRequest};
+use chronik_admin::{Code, Override};
 use clap::Subcommand;
 
 use super::with_table;
-use crate::args::Consent;
+use crate::args::{Consent, override_flags};
 use crate::change::access::AccessChange;
 use crate::change::{self, Target};
 use crate::cluster::access;
@@ -50,6 +50,7 @@ pub(crate) enum Acl {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     selection: Selection,
@@ -58,6 +59,7 @@ pub(crate) struct CreateArgs {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(args = override_flags(&[Override::ChecksWarn]))]
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     filter: Filter,

@@ -49,10 +49,10 @@ pub(super) struct Selection {
     #[arg(long = "host", value_name = "IP,..", value_delimiter = ',')]
     hosts: Vec<String>,
     /// Topics, or * for all
-    #[arg(long = "topic", value_name = "NAME,..", value_delimiter = ',')]
+    #[arg(long = "topic", value_name = "TOPIC,..", value_delimiter = ',')]
     topics: Vec<String>,
     /// A consumer group, or * for all; may be repeated
-    #[arg(long = "group", value_name = "NAME")]
+    #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// A transactional id, or * for all; may be repeated
     #[arg(long = "transactional-id", value_name = "ID")]

@@ -37,6 +37,13 @@ impl<'a> DatumReader<'a> {
                 self.out.write_literal(number)
             }
             Type::Long => self.out.write_literal(self.input.read_zigzag()?),
+            Type::Temporal(temporal) => {
+                let number = self.input.read_zigzag()?;
+                match temporal.format(number) {
+                    Some(text) => self.out.write_text(&text),
+                    None => self.out.write_literal(number),
+                }
+            }
             Type::Float => self
                 .out
                 .write_float(f32::from_le_bytes(self.input.read_array()?)),
@@ -139,7 +146,7 @@ impl<'a> DatumReader<'a> {
             schema.needs_names(branches)
         } else {
             let is_optional = matches!(branches, [Type::Null, _] | [_, Type::Null]);
-            !is_optional && self.is_next_not_finite(branch)?
+            !is_optional && self.is_next_quoted(branch)?
         };
         if !needs_name {
             return self.read_value(branch);
@@ -150,12 +157,13 @@ impl<'a> DatumReader<'a> {
         self.out.close('}')
     }
 
-    /// NaN and the infinities are strings in JSON, which another branch of a union might accept.
-    fn is_next_not_finite(&self, kind: &Type) -> Result<bool, Mismatch> {
+    /// Dates, times, NaN and the infinities are strings in JSON, which another branch of a union might accept.
+    fn is_next_quoted(&self, kind: &Type) -> Result<bool, Mismatch> {
         let mut ahead = Cursor::new(self.input.rest());
         Ok(match kind {
             Type::Float => !f32::from_le_bytes(ahead.read_array()?).is_finite(),
             Type::Double => !f64::from_le_bytes(ahead.read_array()?).is_finite(),
+            Type::Temporal(_) => true,
             _ => false,
         })
     }

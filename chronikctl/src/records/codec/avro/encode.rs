@@ -57,6 +57,7 @@ impl<'a> DatumWriter<'a> {
             (Type::Boolean, Json::Bool(flag)) => self.out.push(u8::from(*flag)),
             (Type::Int, _) => write_zigzag(&mut self.out, value.parse_as::<i32>(name)?.into()),
             (Type::Long, _) => write_zigzag(&mut self.out, value.parse_as(name)?),
+            (Type::Temporal(temporal), _) => write_zigzag(&mut self.out, temporal.parse(value)?),
             (Type::Float, _) => self.out.extend(value.to_float::<f32>(name)?.to_le_bytes()),
             (Type::Double, _) => self.out.extend(value.to_float::<f64>(name)?.to_le_bytes()),
             (Type::String, Json::Text(text)) => self.write_with_length(text.as_bytes()),
@@ -215,7 +216,7 @@ fn list_attempts<'v>(
         }
     }
     attempts.sort_by_key(|(index, _)| match schema.resolve(&branches[*index]) {
-        Type::Int | Type::Long => 1,
+        Type::Int | Type::Long | Type::Temporal(_) => 1,
         Type::Bytes(_) => 2,
         Type::Double => 3,
         Type::Float => 4,

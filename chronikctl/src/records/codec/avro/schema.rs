@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
+use super::temporal::Temporal;
 use crate::records::codec::Mismatch;
 use crate::records::codec::json::Json;
 
@@ -32,6 +33,7 @@ pub(super) enum Type {
     Boolean,
     Int,
     Long,
+    Temporal(Temporal),
     Float,
     Double,
     String,
@@ -102,6 +104,7 @@ impl AvroSchema {
             Type::Boolean => "boolean",
             Type::Int => "int",
             Type::Long => "long",
+            Type::Temporal(temporal) => temporal.type_name(),
             Type::Float => "float",
             Type::Double => "double",
             Type::String => "string",
@@ -185,6 +188,13 @@ impl Parser {
     }
 
     fn parse_object(&mut self, schema: &Value, namespace: &str) -> Result<Type, Mismatch> {
+        if let Some(type_name) = schema["type"].as_str()
+            && let Some(logical_type) = schema["logicalType"].as_str()
+            && let Some(temporal) = Temporal::find(type_name, logical_type)
+        {
+            return Ok(Type::Temporal(temporal));
+        }
+
         Ok(match schema["type"].as_str() {
             Some("array") => Type::Array(Box::new(self.parse_type(&schema["items"], namespace)?)),
             Some("map") => Type::Map(Box::new(self.parse_type(&schema["values"], namespace)?)),

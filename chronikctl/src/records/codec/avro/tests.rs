@@ -58,6 +58,52 @@ fn values_stay_exact_and_defaults_are_filled_in() {
     );
 }
 
+fn parse_logical(type_name: &str, logical_type: &str) -> AvroSchema {
+    parse(&json!({"type": type_name, "logicalType": logical_type}).to_string())
+}
+
+#[test]
+fn dates_and_times_are_text_and_are_written_from_text_or_numbers() {
+    #[rustfmt::skip]
+    let cases = [
+        ("int", "date", "20778", r#""2026-11-21""#),
+        ("int", "date", "-1", r#""1969-12-31""#),
+        ("int", "date", "2932896", r#""9999-12-31""#),
+        ("int", "time-millis", "68140000", r#""18:55:40.000""#),
+        ("long", "time-micros", "1", r#""00:00:00.000001""#),
+        ("long", "timestamp-millis", "1795287340123", r#""2026-11-21T18:55:40.123Z""#),
+        ("long", "timestamp-micros", "-1", r#""1969-12-31T23:59:59.999999Z""#),
+        ("long", "timestamp-nanos", "1", r#""1970-01-01T00:00:00.000000001Z""#),
+        ("long", "local-timestamp-millis", "0", r#""1970-01-01T00:00:00.000""#),
+        // A number that is out of range stays a number, and so does one with the wrong type.
+        ("int", "time-millis", "86400000", "86400000"),
+        ("long", "timestamp-millis", "9223372036854775807", "9223372036854775807"),
+        ("long", "date", "7", "7"),
+    ];
+    for (type_name, logical_type, number, shown) in cases {
+        let schema = parse_logical(type_name, logical_type);
+        assert_eq!(round_trip(&schema, number), shown);
+        assert_eq!(write(&schema, shown), write(&parse(r#""long""#), number));
+    }
+}
+
+#[test]
+fn a_time_is_not_rounded_and_its_zone_is_not_guessed() {
+    let timestamp = parse_logical("long", "timestamp-millis");
+    assert_eq!(
+        round_trip(&timestamp, r#""2026-11-21T20:55:40+02:00""#),
+        r#""2026-11-21T18:55:40.000Z""#
+    );
+    for json in [r#""2026-11-21T18:55:40""#, r#""2026-11-21T18:55:40.1234Z""#] {
+        let error = write(&timestamp, json).unwrap_err();
+        assert!(error.contains("1970-01-01T00:00:00.000Z"), "{error}");
+    }
+
+    let local = parse_logical("long", "local-timestamp-millis");
+    assert!(write(&local, r#""2026-11-21T18:55:40Z""#).is_err());
+    assert!(write(&parse_logical("int", "date"), r#""2026-11-21T18:55:40""#).is_err());
+}
+
 #[test]
 fn records_with_the_same_fields_keep_their_names() {
     let created = r#"{"type":"record","name":"Created","fields":[]}"#;
@@ -76,6 +122,14 @@ fn a_value_that_another_branch_would_accept_keeps_its_name() {
     for (source, json) in [
         (r#"["string","double"]"#, r#"{"double":"NaN"}"#),
         (r#"["null","double"]"#, r#""NaN""#),
+        (
+            r#"["string",{"type":"int","logicalType":"date"}]"#,
+            r#"{"int":"2026-11-21"}"#,
+        ),
+        (
+            r#"["null",{"type":"int","logicalType":"date"}]"#,
+            r#""2026-11-21""#,
+        ),
         (
             r#"["bytes",{"type":"map","values":"string"}]"#,
             r#"{"bytes":{"hex":"ff"}}"#,

@@ -1,4 +1,4 @@
-//! Gzipped tar archives, written atomically and read with a size limit.
+//! The files of support bundles: gzipped tar archives, written atomically and read with a size limit.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,7 +17,7 @@ const BLOCK_BYTES: usize = 512;
 const MAX_DECOMPRESSED_BYTES: u64 = 512 << 20;
 
 /// Writes under a temporary name, and renames the file once everything is on disk.
-pub(super) fn write(path: &Path, contents: &[(String, Vec<u8>)]) -> io::Result<u64> {
+pub(crate) fn write(path: &Path, contents: &[(String, Vec<u8>)]) -> io::Result<u64> {
     let part = path.with_extension("part");
     let mut builder = Builder::new(GzEncoder::new(File::create(&part)?, Compression::default()));
     for (name, content) in contents {
@@ -37,7 +37,7 @@ pub(super) fn write(path: &Path, contents: &[(String, Vec<u8>)]) -> io::Result<u
 }
 
 /// Returns the regular files of an archive, by name. Nothing is extracted to disk.
-pub(super) fn read(path: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
+pub(crate) fn read(path: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
     read_tar(GzDecoder::new(File::open(path)?), MAX_DECOMPRESSED_BYTES)
 }
 
