@@ -340,7 +340,16 @@ fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
     let mut reasons = Vec::new();
     let unreachable: Vec<&NodeRow> = nodes.iter().filter(|node| !node.reachable).collect();
     if let Some(first) = unreachable.first() {
-        let hint = format!("check the process and the log of node {}", first.node_id);
+        let unplanned = unreachable
+            .iter()
+            .find(|node| node.maintenance_ms.is_none());
+        let hint = match unplanned {
+            Some(node) => format!("check the process and the log of node {}", node.node_id),
+            None => format!(
+                "node {} is in maintenance; start it when the work is done",
+                first.node_id
+            ),
+        };
         let mut text = format!("{} unreachable", nodes_subject(&unreachable, IS));
         if is_quorum_lost(nodes, groups) {
             text.insert_str(0, "no quorum: ");

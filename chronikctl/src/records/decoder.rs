@@ -88,7 +88,7 @@ impl Decoder {
         if !self.lacks_registry {
             return None;
         }
-        Some("records seem to have schema ids; --registry URL decodes them")
+        Some("records seem to have schema ids; --registry URL or --value-as avro:FILE decodes them")
     }
 
     fn decode_side<'a>(

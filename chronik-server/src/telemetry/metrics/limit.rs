@@ -66,12 +66,12 @@ limits! {
     Partitions = "partitions", "delete unused topics, or raise `cluster.max_partitions` or the quota `max_partitions`";
     Catalog = "catalog", "delete unused topics and configs; this limit has no setting";
     AuditEvents = "audit_events", "check the disk of `audit.file`, or the reader of the node's log";
-    MaxConnections = "max_connections", "raise it with `chronikctl quota set max_connections=COUNT`";
-    ProducerByteRate = "producer_byte_rate", "raise it with `chronikctl quota set producer_byte_rate=RATE`";
-    ConsumerByteRate = "consumer_byte_rate", "raise it with `chronikctl quota set consumer_byte_rate=RATE`";
-    RequestPercentage = "request_percentage", "raise it with `chronikctl quota set request_percentage=PERCENT`";
-    ControllerMutationRate = "controller_mutation_rate", "raise it with `chronikctl quota set controller_mutation_rate=COUNT/s`";
-    ConnectionCreationRate = "connection_creation_rate", "raise it with `chronikctl quota set connection_creation_rate=COUNT/s`";
+    MaxConnections = "max_connections", "raise that quota; `chronikctl quota list` shows for whom it is set";
+    ProducerByteRate = "producer_byte_rate", "raise that quota; `chronikctl quota list` shows for whom it is set";
+    ConsumerByteRate = "consumer_byte_rate", "raise that quota; `chronikctl quota list` shows for whom it is set";
+    RequestPercentage = "request_percentage", "raise that quota; `chronikctl quota list` shows for whom it is set";
+    ControllerMutationRate = "controller_mutation_rate", "raise that quota; `chronikctl quota list` shows for whom it is set";
+    ConnectionCreationRate = "connection_creation_rate", "raise that quota; `chronikctl quota list` shows for whom it is set";
 }
 
 /// Counts how often one limit was reached, and remembers when that was last logged.

@@ -155,7 +155,7 @@ impl<'a> Selection<'a> {
         if self.skipped > 0 {
             let records = plural(self.skipped, "record");
             note(&format!(
-                "warning: the search skipped {records} that it could not read; --where 'try (CONDITION)' ignores records of another shape"
+                "warning: the search skipped {records} that it could not read; --value-as decodes Avro and Protobuf, and --where 'try (CONDITION)' ignores records of another shape"
             ));
         }
     }

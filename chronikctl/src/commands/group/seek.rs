@@ -308,7 +308,8 @@ async fn plan_position(
     };
     if topics.is_empty() {
         let message = format!("group {} has no committed offsets", args.group);
-        return Err(Failure::usage(message).hint("name a topic with --topic"));
+        return Err(Failure::usage(message)
+            .hint("check the name with chronikctl group list, or name a topic with --topic"));
     }
 
     let position = match target {

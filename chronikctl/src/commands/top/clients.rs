@@ -25,7 +25,7 @@ pub(super) struct Args {
     /// Add up the connections that have this in common
     #[arg(long, value_enum, default_value = "client")]
     pub(super) by: Grouping,
-    /// The order of the rows [default: bytes; on Kafka, records]
+    /// The order of the rows [default: bytes, or records on Kafka]
     #[arg(long, value_enum, value_name = "COLUMN")]
     pub(super) sort: Option<Order>,
     /// Only the clients of this user

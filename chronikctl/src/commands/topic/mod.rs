@@ -56,7 +56,7 @@ pub(crate) enum Topic {
     SetReplicationFactor(set_replication_factor::Args),
     /// Changes the settings of a topic; `config get` shows them
     #[command(
-        after_help = "Examples:\n  chronikctl topic alter orders --set retention.ms=1d --dry-run    # says how many records that deletes\n  chronikctl topic alter orders --set retention.bytes=10GiB\n  chronikctl topic alter orders --reset retention.ms --yes"
+        after_help = "Examples:\n  chronikctl topic alter orders --set retention.ms=1d --dry-run    # says what that deletes\n  chronikctl topic alter orders --set retention.bytes=10GiB\n  chronikctl topic alter orders --reset retention.ms --yes"
     )]
     Alter(alter::Args),
     /// Deletes the oldest records of a topic

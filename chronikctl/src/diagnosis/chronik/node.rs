@@ -115,6 +115,11 @@ pub(super) fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Finding {
         format!("node {node} is unreachable"),
     );
     let cause = cause.with(why.chain(since).chain(others));
+    if row.maintenance_ms.is_some() {
+        return cause.advise(format!(
+            "node {node} is in maintenance; start it when the work is done"
+        ));
+    }
     cause.advise(format!("check the process and the log of node {node}"))
 }
 

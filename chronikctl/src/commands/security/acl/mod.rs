@@ -39,7 +39,7 @@ pub(crate) enum Acl {
     Create(CreateArgs),
     /// Lists all ACLs, or those that match the flags
     #[command(
-        after_help = "Examples:\n  chronikctl acl list\n  chronikctl acl list --principal alice\n  chronikctl acl list --topic orders --match    # also the wildcard and prefixed ACLs that apply to it"
+        after_help = "Examples:\n  chronikctl acl list\n  chronikctl acl list --principal alice\n  chronikctl acl list --topic orders --match    # also its wildcard and prefixed ACLs"
     )]
     List(Filter),
     /// Deletes the ACLs that match the flags; an omitted flag matches everything, but one is required
