@@ -9,11 +9,13 @@ use std::mem::{discriminant, take};
 use jaq_core::data::JustLut;
 use jaq_core::load::parse::{BinaryOp, Term};
 use jaq_core::native::{self, Fun, bome, v};
-use jaq_core::ops::Cmp;
+use jaq_core::ops::{Cmp, Math};
 use jaq_core::{Cv, RunPtr, ValXs};
 use jaq_json::{Error, Val};
 
 type Data = JustLut<Val>;
+
+const ADD: &str = "+";
 
 /// Replaces each comparison with a call of the function that is named after its operator. A comparison with a literal
 /// `null` stays, since it asks whether a field is missing.
@@ -22,12 +24,15 @@ type Data = JustLut<Val>;
 pub(super) fn rewrite(term: &mut Term<&str>, is_negated: bool) {
     match term {
         Term::BinOp(left, BinaryOp::Cmp(operator), right) => {
-            rewrite(left, false);
+            let inverts_left = matches!(operator, Cmp::Eq) && is_call(right, "false");
+            rewrite(left, inverts_left && !is_negated);
             rewrite(right, false);
             if is_call(left, "null") || is_call(right, "null") {
                 return;
             }
 
+            rewrite_sums(left);
+            rewrite_sums(right);
             let if_null = Term::Call(if is_negated { "true" } else { "false" }, Vec::new());
             let arguments = vec![take(&mut **left), take(&mut **right), if_null];
             *term = Term::Call(operator.as_str(), arguments);
@@ -69,13 +74,26 @@ pub(super) fn rewrite(term: &mut Term<&str>, is_negated: bool) {
     }
 }
 
+/// In jq, `null + 1` is 1. In the operand of a comparison it is null. All other arithmetic with null is an error.
+fn rewrite_sums(term: &mut Term<&str>) {
+    let Term::BinOp(left, BinaryOp::Math(operator), right) = term else {
+        return;
+    };
+    rewrite_sums(left);
+    rewrite_sums(right);
+    if matches!(operator, Math::Add) {
+        *term = Term::Call(ADD, vec![take(&mut **left), take(&mut **right)]);
+    }
+}
+
 fn is_call(term: &Term<&str>, function: &str) -> bool {
     matches!(term, Term::Call(name, _) if *name == function)
 }
 
 /// The functions that [`rewrite`] calls.
 pub(super) fn list_functions() -> impl Iterator<Item = Fun<Data>> {
-    let functions: [native::Filter<RunPtr<Data>>; 6] = [
+    let functions: [native::Filter<RunPtr<Data>>; 7] = [
+        (ADD, v(2), |call| calculate(call, Math::Add)),
         (Cmp::Lt.as_str(), v(3), |call| compare(call, Cmp::Lt)),
         (Cmp::Le.as_str(), v(3), |call| compare(call, Cmp::Le)),
         (Cmp::Gt.as_str(), v(3), |call| compare(call, Cmp::Gt)),
@@ -84,6 +102,16 @@ pub(super) fn list_functions() -> impl Iterator<Item = Fun<Data>> {
         (Cmp::Ne.as_str(), v(3), |call| compare(call, Cmp::Ne)),
     ];
     functions.into_iter().map(native::run::<Data>)
+}
+
+fn calculate<'a>(call: Cv<'a, Data>, operator: Math) -> ValXs<'a, Val> {
+    let (mut context, _) = call;
+    let right: Val = context.pop_var();
+    let left: Val = context.pop_var();
+    if matches!(left, Val::Null) || matches!(right, Val::Null) {
+        return bome(Ok(Val::Null));
+    }
+    bome(operator.run(left, right))
 }
 
 fn compare<'a>(call: Cv<'a, Data>, operator: Cmp) -> ValXs<'a, Val> {

@@ -108,6 +108,7 @@ fn compile(expression: &str) -> Result<Program, String> {
         return Err(problem.unwrap_or_else(|| "it cannot import modules".to_owned()));
     };
     check_condition(&condition)?;
+    check_result(&condition)?;
     comparison::rewrite(&mut condition, false);
 
     // jaq takes a program only as text, but definitions also as syntax trees.
@@ -217,6 +218,27 @@ fn check_condition(term: &Term<&str>) -> Result<(), String> {
     }
 }
 
+/// Refuses a result that can never be false, such as a condition that a script has quoted twice.
+fn check_result(term: &Term<&str>) -> Result<(), String> {
+    let problem = match term {
+        Term::BinOp(left, BinaryOp::Pipe(_), right) => {
+            // A filter such as `select` decides by having no output.
+            if matches!(**left, Term::Id | Term::Path(..)) {
+                return check_result(right);
+            }
+            return Ok(());
+        }
+        Term::Str(None, _) => "a string is always true; remove the quotes around the condition",
+        Term::Arr(_) => "an array is always true; remove the brackets around the condition",
+        Term::Obj(_) => "an object is always true; compare each field with ==",
+        Term::BinOp(_, BinaryOp::Update | BinaryOp::UpdateMath(_), _) => {
+            "an assignment is always true; compare with == or !="
+        }
+        _ => return Ok(()),
+    };
+    Err(problem.to_owned())
+}
+
 /// Whether a comparison is followed by `or` or a comma, and then by a mere number or string.
 fn has_bare_alternative(term: &Term<&str>) -> bool {
     match term {
@@ -294,6 +316,12 @@ mod tests {
         for (expression, expected) in [
             (".value.totl < 10", Judgement::No),
             ("10 >= .value.totl", Judgement::No),
+            (".value.totl + 1 < 10", Judgement::No),
+            (".value.total + .value.tx + 1 < 10", Judgement::No),
+            ("(.value.totl >= 10) == false", Judgement::No),
+            ("(.value.total >= 10) == false", Judgement::Yes),
+            (".value.total + 1 + 2 == 8", Judgement::Yes),
+            ("select(.value.total < 10) | {key}", Judgement::Yes),
             (".value.note <= 10", Judgement::No),
             (r#".value.stat != "paid""#, Judgement::No),
             (".value.a == .value.b", Judgement::No),
@@ -340,6 +368,10 @@ mod tests {
             (".value | .id = 7", "compare with =="),
             (r#".value.state == "paid" or "sent""#, "always true"),
             (".value | .id == 7 or 8", "always true"),
+            (r#"".value.id == 7""#, "remove the quotes"),
+            ("[.value.id == 7]", "remove the brackets"),
+            (".value | {id: 7}", "an object is always true"),
+            (".value.id |= 7", "an assignment is always true"),
             (".value.id == 7, 8, 9", "always true"),
         ] {
             let problem = compile(expression).err().unwrap();
