@@ -259,7 +259,7 @@ groups:
         annotations:
           summary: A consumer group receives records and never commits
           description: >-
-            Group {{ $labels.group }} has no committed offset in an assigned partition, and its lag grows.
+            Group {{ $labels.group }} has not been seen to commit in an assigned partition, and its lag grows.
             Run `chronikctl explain group {{ $labels.group }}`.
           runbook: docs/consumer-lag.md#no-commits
 

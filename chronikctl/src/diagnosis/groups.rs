@@ -109,7 +109,7 @@ pub(crate) fn explain(group: &Group) -> Vec<Finding> {
         && verdict.status() == Status::Idle
     {
         let message = format!(
-            "only new records would tell whether the group is healthy: {}",
+            "the offsets do not tell whether the group is healthy: {}",
             verdict.message
         );
         findings.push(Finding::new(FindingCode::ConsumerUndecided, message));

@@ -173,6 +173,7 @@ impl GroupOffset {
             topic: &self.topic,
             topic_id: &self.topic_id,
             partition: self.partition,
+            topic_partitions: self.topic_partitions,
             member: self.member.map(|index| index as usize),
             committed: u64::try_from(self.committed).ok(),
             log: self.log_bounds(),

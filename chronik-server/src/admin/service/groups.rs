@@ -507,6 +507,7 @@ fn add_topic_details(group: &mut Group, catalog: &Catalog) {
             return false;
         };
         offset.topic_id = topic.id.to_string();
+        offset.topic_partitions = topic.partitions.len() as u32;
         offset.only_compacted = topic.config("cleanup.policy") == Some("compact");
         (offset.partition as usize) < topic.partitions.len()
     });

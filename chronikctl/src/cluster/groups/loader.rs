@@ -333,6 +333,7 @@ fn add_log_bounds(group: &mut Group, cluster: &Cluster) {
             continue;
         };
         offset.topic_id.clone_from(&topic.id);
+        offset.topic_partitions = topic.partitions.len() as u32;
         offset.only_compacted = topic
             .config
             .known()

@@ -15,6 +15,8 @@ const REBALANCE_LIMIT_MS: u64 = 60_000;
 const STUCK_REBALANCE_MS: u64 = 360_000;
 /// A new member may be about to crash like its predecessor, so the group is not called healthy for this long.
 const SETTLING_MS: u64 = 60_000;
+/// A member that restarts keeps its partitions for its `session.timeout.ms`, which is 45 seconds by default.
+const RESTART_MS: u64 = 60_000;
 /// A partition with this many times the median inflow of its topic is hot.
 const HOT_FACTOR: f64 = 3.0;
 /// A member that works off a backlog elsewhere may neglect a partition for this many stall limits.
@@ -45,10 +47,19 @@ pub fn assess(history: &History, sample: &Sample<'_>) -> Verdict {
         excuse_uncommitted_topics(&mut partitions);
     }
     excuse_idle_partitions(&mut partitions);
+    excuse_known_waits(history, sample, &mut partitions);
     find_losses(sample, &mut partitions);
+    doubt_recoveries(history, sample, &mut partitions);
 
     let rates = sum_rates(&partitions);
     let mut verdict = judge_partitions(sample, &partitions, rates);
+    if verdict.status == Status::Ok
+        && history.commits_without_members()
+        && let Some(message) = describe_unread_partitions(sample)
+    {
+        verdict.status = Status::Idle;
+        verdict.message = message;
+    }
     if let Some(membership) = judge_membership(history, &partitions) {
         if membership.status < verdict.status {
             verdict = membership;
@@ -151,6 +162,70 @@ fn excuse_idle_partitions(partitions: &mut [Judged<'_>]) {
             partition.lag = 0;
         }
     }
+}
+
+/// A member may be restarting. An application that counts its records leaves a rest when the producers pause, and
+/// one that commits after each job is silent during a long job.
+fn excuse_known_waits(history: &History, sample: &Sample<'_>, partitions: &mut [Judged<'_>]) {
+    let lag_per_member = total_lag(partitions) / sample.members.len().max(1) as u64;
+    let batch_size = history.find_batch_size();
+
+    for partition in partitions {
+        if partition.reason != Reason::Stalled {
+            continue;
+        }
+        if partition.history.waited_ms() < RESTART_MS {
+            partition.reason = Reason::UnusualWait;
+            continue;
+        }
+        if sample.commits_often {
+            continue;
+        }
+
+        if let Some(records) = batch_size
+            && lag_per_member.max(partition.lag) < records
+        {
+            partition.reason = Reason::PartialBatch { records };
+        } else if history.has_resumed_after(partition.history.waited_ms()) {
+            partition.reason = Reason::FamiliarPause;
+        }
+    }
+}
+
+/// A consumer that has just skipped records, or that waits again right after a stall, is not known to be healthy.
+fn doubt_recoveries(history: &History, sample: &Sample<'_>, partitions: &mut [Judged<'_>]) {
+    let usual_limit_ms = history.usual_stall_limit_ms().unwrap_or(u64::MAX);
+    for partition in partitions {
+        if partition.reason.status().needs_attention() {
+            continue;
+        }
+
+        // Kafka Streams may commit and purge between the two reads of a sample.
+        if partition.history.was_overtaken() && !sample.commits_often {
+            partition.reason = Reason::Overtaken;
+        } else if partition.reason == Reason::KeepingUp
+            && partition.history.waited_ms() >= usual_limit_ms
+        {
+            partition.reason = Reason::UnusualWait;
+        }
+    }
+}
+
+/// An application that assigns partitions itself may never notice new ones, and those are missing from its lag.
+fn describe_unread_partitions(sample: &Sample<'_>) -> Option<String> {
+    let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
+    for partition in &sample.partitions {
+        *counts.entry(partition.topic).or_default() += 1;
+    }
+
+    let partial = sample
+        .partitions
+        .iter()
+        .find(|partition| counts[partition.topic] < partition.topic_partitions)?;
+    Some(format!(
+        "it commits in only {} of the {} partitions of {}, so it may not read the others",
+        counts[partial.topic], partial.topic_partitions, partial.topic
+    ))
 }
 
 fn find_losses(sample: &Sample<'_>, partitions: &mut [Judged<'_>]) {
@@ -314,6 +389,9 @@ fn judge_healthy(sample: &Sample<'_>, partitions: &[Judged<'_>], rates: Option<R
     verdict.message = if partitions.is_empty() && sample.members.is_empty() {
         verdict.status = Status::Idle;
         "it has no active members and no committed offsets, so its lag is unknown".to_owned()
+    } else if partitions.is_empty() && sample.uses_membership {
+        verdict.status = Status::Idle;
+        "its members are assigned no partitions, so their topics may not exist".to_owned()
     } else if partitions.is_empty() {
         // Kafka Connect and schema registries use groups only to coordinate their workers.
         "it consumes no partitions".to_owned()

@@ -16,6 +16,13 @@ const CHURN_WINDOW_MS: u64 = 300_000;
 const PERIODIC_RETURNS: u32 = 2;
 /// The group's stall limit is the largest of those that this many rounds of commits have suggested.
 const STALL_LIMITS_KEPT: usize = 8;
+/// A group commits by count if its last advances, of which there are at least so many, are multiples of one batch size.
+const MIN_ADVANCES: usize = 3;
+const ADVANCES_KEPT: usize = 8;
+const MIN_BATCH_RECORDS: u64 = 5;
+/// The default of `max.poll.interval.ms`. A consumer may take this long for one record.
+const MAX_PROCESSING_MS: u64 = 300_000;
+const PAUSE_MEMORY_MS: u64 = 86_400_000;
 /// A pause between two samples that is no longer than this is never taken for a gap.
 const USUAL_INTERVAL_MS: u64 = 10_000;
 
@@ -37,8 +44,18 @@ pub struct History {
     /// Whether a partition has had two commits. A single one does not tell how long the pauses between them are.
     knows_period: bool,
     stall_limits_ms: VecDeque<u64>,
+    /// By how many offsets the last rounds of commits have advanced, over all partitions.
+    advances: VecDeque<u64>,
+    longest_pause: Pause,
     /// Sorted by their keys.
     partitions: Vec<(u64, PartitionHistory)>,
+}
+
+/// A wait that a consumer has ended by itself, without a restart.
+#[derive(Clone, Copy, Debug, Default)]
+struct Pause {
+    ended_ms: u64,
+    duration_ms: u64,
 }
 
 impl History {
@@ -116,6 +133,7 @@ impl History {
         let mut partitions = Vec::with_capacity(sample.partitions.len());
         let mut has_committed = false;
         let mut stall_limit_ms = None;
+        let mut advance: u64 = 0;
 
         for partition in &sample.partitions {
             let key = key_of(partition);
@@ -131,7 +149,16 @@ impl History {
                     .and_then(|index| owners.get(index).copied()),
             };
 
+            let committed_before = history.committed();
+            let waited_ms = history.readable_ms();
+            let was_owner = history.is_owned_by(step.owner);
             if history.record(partition, step) {
+                if let (Some(before), Some(after)) = (committed_before, partition.committed) {
+                    advance = advance.saturating_add(after - before);
+                }
+                if was_owner {
+                    self.record_pause(waited_ms);
+                }
                 has_committed = true;
                 self.knows_period |= history.commits().len() > 1;
                 stall_limit_ms = stall_limit_ms.max(history.stall_limit_ms());
@@ -144,7 +171,22 @@ impl History {
         if let Some(limit_ms) = stall_limit_ms {
             push_bounded(&mut self.stall_limits_ms, limit_ms, STALL_LIMITS_KEPT);
         }
+        if advance > 0 {
+            push_bounded(&mut self.advances, advance, ADVANCES_KEPT);
+        }
         has_committed
+    }
+
+    fn record_pause(&mut self, duration_ms: u64) {
+        let ended_ms = self.last_sample_ms;
+        let is_forgotten = ended_ms - self.longest_pause.ended_ms > PAUSE_MEMORY_MS;
+        let is_longest = is_forgotten || duration_ms >= self.longest_pause.duration_ms;
+        if is_longest && duration_ms <= MAX_PROCESSING_MS {
+            self.longest_pause = Pause {
+                ended_ms,
+                duration_ms,
+            };
+        }
     }
 
     fn find_index(&self, key: u64) -> Option<usize> {
@@ -203,6 +245,35 @@ impl History {
             .unwrap_or(UNKNOWN_PERIOD_LIMIT_MS)
     }
 
+    /// Returns the median of the recent stall limits, which a single long wait does not raise.
+    pub(super) fn usual_stall_limit_ms(&self) -> Option<u64> {
+        let mut limits_ms = Vec::from_iter(self.stall_limits_ms.iter().copied());
+        limits_ms.sort_unstable();
+        limits_ms.get(limits_ms.len() / 2).copied()
+    }
+
+    /// Whether a consumer has gone on by itself after a wait of at least half this length.
+    pub(super) fn has_resumed_after(&self, waited_ms: u64) -> bool {
+        waited_ms < MAX_PROCESSING_MS && waited_ms / 2 < self.longest_pause.duration_ms
+    }
+
+    /// Returns the number of records after which each member commits, if the members seem to count them.
+    pub(super) fn find_batch_size(&self) -> Option<u64> {
+        let records = self
+            .advances
+            .iter()
+            .copied()
+            .fold(0, greatest_common_divisor);
+        if self.advances.len() < MIN_ADVANCES || records < MIN_BATCH_RECORDS {
+            return None;
+        }
+        Some(records)
+    }
+
+    pub(super) fn commits_without_members(&self) -> bool {
+        self.commits_without_members && self.knows_period
+    }
+
     /// Returns the memory that this history takes.
     pub fn size_bytes(&self) -> usize {
         let times = self.member_changes_ms.capacity() + self.stall_limits_ms.capacity();
@@ -212,9 +283,16 @@ impl History {
             .map(|(_, history)| history.heap_bytes())
             .sum();
         size_of::<History>()
-            + times * size_of::<u64>()
+            + (times + self.advances.capacity()) * size_of::<u64>()
             + self.partitions.capacity() * size_of::<(u64, PartitionHistory)>()
             + points
+    }
+}
+
+fn greatest_common_divisor(first: u64, second: u64) -> u64 {
+    match first.checked_rem(second) {
+        Some(remainder) => greatest_common_divisor(second, remainder),
+        None => first,
     }
 }
 

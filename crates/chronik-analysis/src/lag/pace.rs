@@ -7,6 +7,8 @@
 const COMMITS: usize = 4;
 /// An operator does not commit this often, so these commits are an application's even if they are irregular.
 const MANY_COMMITS: usize = 20;
+/// This many commits are an application's if their pauses are merely of the same order.
+const UNEVEN_COMMITS: usize = 10;
 /// The longest pause may exceed the shortest by a quarter, and by this much.
 const JITTER_MS: u64 = 2000;
 /// A command waits no longer than this for the next commit.
@@ -26,6 +28,10 @@ pub enum Pace {
 
 /// `times_ms` are the wall-clock times of the commits in one partition, in ascending order.
 pub fn judge_pace(times_ms: &[u64], now_ms: u64) -> Pace {
+    if is_running_unevenly(times_ms, now_ms) {
+        return Pace::Running;
+    }
+
     let pace = judge_last_commits(times_ms, now_ms);
     let Some(many) = times_ms.last_chunk::<MANY_COMMITS>() else {
         return pace;
@@ -40,6 +46,27 @@ pub fn judge_pace(times_ms: &[u64], now_ms: u64) -> Pace {
         };
     }
     pace
+}
+
+/// Checkpoints take longer under load, and some fail. Their pauses are too long to wait for the next one.
+fn is_running_unevenly(times_ms: &[u64], now_ms: u64) -> bool {
+    let Some(recent) = times_ms.last_chunk::<UNEVEN_COMMITS>() else {
+        return false;
+    };
+    let mut pauses_ms: Vec<u64> = recent
+        .windows(2)
+        .map(|pair| pair[1].saturating_sub(pair[0]))
+        .collect();
+    pauses_ms.sort_unstable();
+    let median_ms = pauses_ms[pauses_ms.len() / 2];
+    let longest_ms = pauses_ms[pauses_ms.len() - 1];
+
+    // After a far longer pause, the commits are those of an operator who has stopped the application.
+    if longest_ms <= MAX_WATCH_MS || longest_ms / 4 > median_ms {
+        return false;
+    }
+    let silent_ms = now_ms.saturating_sub(recent[UNEVEN_COMMITS - 1]);
+    silent_ms.saturating_sub(CLOCK_SKEW_MS) <= longest_ms.max(median_ms.saturating_mul(2))
 }
 
 /// Returns the longest pause between these commits, if they are regular.
@@ -88,6 +115,26 @@ mod tests {
         assert_eq!(judge_pace(&times_ms, 75_000), watch);
         assert_eq!(judge_pace(&times_ms, 135_000), Pace::Stopped);
         assert_eq!(judge_pace(&times_ms[1..], 75_000), Pace::Stopped);
+    }
+
+    #[test]
+    fn a_slow_or_failed_checkpoint_does_not_hide_an_application() {
+        for (case, last_pause, silence, expected) in [
+            ("a checkpoint was slow", 85, 50, Pace::Running),
+            ("a checkpoint has failed", 120, 50, Pace::Running),
+            ("the latest one has failed", 60, 115, Pace::Running),
+            ("the application has stopped", 120, 160, Pace::Stopped),
+            ("an operator has moved it since", 300, 1, Pace::Stopped),
+        ] {
+            let mut times_ms: Vec<u64> = (0..10).map(|minute| minute * 60_000).collect();
+            let last_ms = 540_000 + last_pause * 1000;
+            times_ms.push(last_ms);
+            assert_eq!(
+                judge_pace(&times_ms, last_ms + silence * 1000),
+                expected,
+                "{case}"
+            );
+        }
     }
 
     #[test]

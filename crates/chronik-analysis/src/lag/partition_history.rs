@@ -18,6 +18,8 @@ const MAX_COMMITS_KEPT: usize = 16;
 const START_MOVES_KEPT: usize = 4;
 /// Longer than the five minutes for which Kubernetes delays the restart of a container that keeps crashing.
 const TAKEOVER_WINDOW_MS: u64 = 600_000;
+/// A rewind, or a deletion of unconsumed records, casts doubt on a consumer that keeps up for this long.
+const DOUBT_MS: u64 = 300_000;
 /// Rates are means over one to two times this duration.
 const RATE_WINDOW_MS: u64 = 60_000;
 /// At a low inflow, the lag varies by this many records by chance.
@@ -38,8 +40,11 @@ pub(super) struct PartitionHistory {
     /// The end offset at the latest commit, or in the first sample, if the commit was then one offset short of it.
     short_end: Option<u64>,
     ends_in_aborted: bool,
-    /// How often the commit has moved backwards since the group last kept up.
+    /// How often the commit has moved backwards, and when it last did. The count starts again once the group keeps up.
     rewinds: u32,
+    rewound_ms: u64,
+    /// When the start of the log was last beyond the commit of a running consumer, if that was recently.
+    overtaken_ms: Option<u64>,
     /// A hash of the id of the member that was last assigned the partition.
     owner: Option<u64>,
     takeovers: Option<Takeovers>,
@@ -139,6 +144,7 @@ impl PartitionHistory {
         } else if sample.committed < self.committed {
             *self = PartitionHistory {
                 rewinds: self.rewinds.saturating_add(1),
+                rewound_ms: step.at_ms,
                 ..PartitionHistory::default()
             };
         }
@@ -186,7 +192,7 @@ impl PartitionHistory {
         {
             self.caught_up_offset = log.end;
         }
-        if self.is_keeping_up {
+        if self.is_keeping_up && step.at_ms - self.rewound_ms >= DOUBT_MS {
             self.rewinds = 0;
         }
 
@@ -203,6 +209,7 @@ impl PartitionHistory {
 
         self.record_rates(point);
         self.record_start(point, log.start, sample.committed);
+        self.record_overtaking(sample, point);
         self.latest = Some(point);
         self.committed = sample.committed;
         self.has_gap = false;
@@ -310,6 +317,34 @@ impl PartitionHistory {
                 START_MOVES_KEPT,
             );
         }
+    }
+
+    /// A consumer that retention overtakes resets its own offset, and then looks as if it had caught up.
+    fn record_overtaking(&mut self, sample: &PartitionSample<'_>, point: Point) {
+        self.overtaken_ms
+            .take_if(|at_ms| point.at_ms - *at_ms >= DOUBT_MS);
+        if sample.member.is_none() || sample.only_compacted || self.is_keeping_up {
+            return;
+        }
+
+        // A single offset may be a transaction marker.
+        if let Some(committed) = sample.committed
+            && committed.max(self.caught_up_offset).saturating_add(1) < self.start
+        {
+            self.overtaken_ms = Some(point.at_ms);
+        }
+    }
+
+    pub(super) fn was_overtaken(&self) -> bool {
+        self.overtaken_ms.is_some()
+    }
+
+    pub(super) fn is_owned_by(&self, member: Option<u64>) -> bool {
+        member.is_some() && member == self.owner
+    }
+
+    pub(super) fn committed(&self) -> Option<u64> {
+        self.committed
     }
 
     pub(super) fn waited_ms(&self) -> u64 {

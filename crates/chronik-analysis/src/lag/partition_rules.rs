@@ -12,6 +12,8 @@ const TREND_MS: u64 = 15_000;
 pub(super) const SLOW_SHARE: f64 = 0.05;
 /// Lag that has grown for this long without reaching the limits is steady.
 const STEADY_AFTER_MS: u64 = 120_000;
+/// Lag that has grown from none at all for less than this time may come from a burst.
+const BURST_MS: u64 = 120_000;
 const AT_RISK_WITHIN_SECONDS: f64 = 3600.0;
 /// A consumer is behind if its lag is the inflow of this time, and shrinks by less than this share of the inflow.
 const BEHIND_SECONDS: f64 = 300.0;
@@ -53,6 +55,12 @@ pub(super) enum Reason {
     NoConsumer,
     /// It looks like a stall, but the group's commit period is unknown.
     Silent,
+    /// It looks like a stall, but the group has gone on after such a wait before.
+    FamiliarPause,
+    /// It looks like a stall, but the group commits after this many records, and fewer are waiting.
+    PartialBatch {
+        records: u64,
+    },
     Behind {
         by_ms: u64,
     },
@@ -60,6 +68,9 @@ pub(super) enum Reason {
     NoCommitYet,
     NewOwner,
     TooFewCommits,
+    /// The wait is longer than usual, but not yet a stall.
+    UnusualWait,
+    Overtaken,
     Rewound {
         times: u32,
     },
@@ -100,12 +111,17 @@ impl Reason {
             } => Status::Stalled,
             Reason::Growing | Reason::Starved => Status::Slow,
             Reason::NoConsumer => Status::Stopped,
-            Reason::Silent => Status::NoCommits,
-            Reason::Behind { .. } | Reason::OpenTransaction { .. } => Status::Behind,
+            Reason::Silent | Reason::FamiliarPause | Reason::PartialBatch { .. } => {
+                Status::NoCommits
+            }
+            Reason::Behind { .. } | Reason::Overtaken | Reason::OpenTransaction { .. } => {
+                Status::Behind
+            }
             Reason::NoLeader
             | Reason::NoCommitYet
             | Reason::NewOwner
             | Reason::TooFewCommits
+            | Reason::UnusualWait
             | Reason::Rewound { .. } => Status::Watching,
             Reason::MaybeMarker
             | Reason::MaybeOffByOne
@@ -387,7 +403,10 @@ fn judge_trend(history: &PartitionHistory) -> Reason {
         // covers all that had arrived by the one before.
         let covers_previous = last.lag() <= arrived;
         let has_fallen = previous.lag().saturating_sub(last.lag()) as f64 > tolerance;
-        if covers_previous || has_fallen {
+        let may_be_burst = history
+            .caught_up_ms()
+            .is_some_and(|at_ms| last.at_ms.saturating_sub(at_ms) < BURST_MS);
+        if covers_previous || has_fallen || may_be_burst {
             return Reason::TooFewCommits;
         }
         return Reason::Growing;

@@ -26,6 +26,8 @@ pub struct PartitionSample<'a> {
     /// Tells a recreated topic from its predecessor. It is empty if the broker has no topic ids.
     pub topic_id: &'a str,
     pub partition: u32,
+    /// The number of partitions in the topic, or 0 if that is unknown.
+    pub topic_partitions: u32,
     /// The index in [`Sample::members`] of the member that is assigned the partition.
     pub member: Option<usize>,
     pub committed: Option<u64>,

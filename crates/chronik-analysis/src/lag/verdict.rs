@@ -24,7 +24,7 @@ pub enum Status {
     /// Too little is known yet.
     #[default]
     Watching,
-    /// There may be nothing to consume, and only new records would tell.
+    /// The group consumes nothing in some or all partitions, and it may not be meant to.
     Idle,
     Ok,
 }

@@ -33,7 +33,16 @@ pub(super) fn describe_partition(partition: &Judged<'_>, reason: Reason) -> Stri
         Reason::NeverCommits | Reason::Silent => {
             format!("{name} has no commit, although new records have waited for {waited}")
         }
-        Reason::Stalled => {
+        Reason::FamiliarPause => format!(
+            "{name} has been at offset {committed} for {waited}, and lags by {lag}; the group has gone on after such a pause before"
+        ),
+        Reason::PartialBatch { records } => format!(
+            "{name} has been at offset {committed} for {waited}, and lags by {lag}; its consumer either hangs or commits only every {records} records"
+        ),
+        Reason::Overtaken => format!(
+            "the start of {name} has recently passed the committed offset, so its consumer may have skipped records"
+        ),
+        Reason::Stalled | Reason::UnusualWait => {
             format!("{name} has been at offset {committed} for {waited}, and lags by {lag}")
         }
         Reason::CrashLoop { members } => format!(
@@ -70,9 +79,9 @@ pub(super) fn describe_partition(partition: &Judged<'_>, reason: Reason) -> Stri
         Reason::MaybeOffByOne => format!(
             "the commit in {name} is one offset short of the end, so its consumer may commit its last record instead of the next"
         ),
-        Reason::Rewound { times } => format!(
-            "{name} lags by {lag}, and its commit has moved backwards {times} times without catching up"
-        ),
+        Reason::Rewound { times } => {
+            format!("{name} lags by {lag}, and its commit has moved backwards {times} times")
+        }
         Reason::TooFewCommits => {
             format!("{name} lags by {lag}, and has had too few commits to show a trend")
         }

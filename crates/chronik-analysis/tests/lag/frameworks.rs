@@ -2,7 +2,8 @@
 //! one is OK.
 
 use chronik_analysis::lag::Status::{
-    self, Behind, Idle, NoCommits, Ok, Rebalancing, Skewed, Slow, Stalled, Stopped, Watching,
+    self, AtRisk, Behind, DataLost, Idle, NoCommits, Ok, Rebalancing, Skewed, Slow, Stalled,
+    Stopped, Watching,
 };
 
 use crate::world::World;
@@ -196,6 +197,57 @@ const HEALTHY: &[Application] = &[
         },
         statuses: &[(0, &[Watching, NoCommits])],
     },
+    Application {
+        name: "a consumer commits every 700 records, and the producers pause",
+        script: |world, _| {
+            hang(world);
+            world.set_all(|flow| flow.inflow = |_| 0.0);
+            let flow = &mut world.flows[0];
+            flow.inflow = |second| if second < 200 { 100.0 } else { 0.0 };
+            flow.sample.committed = Some(flow.end as u64 / 700 * 700);
+        },
+        statuses: &[(0, &[Ok, Watching, NoCommits])],
+    },
+    Application {
+        name: "a worker takes 80 seconds for one of its jobs now and then",
+        script: |world, second| {
+            let capacity = if second % 400 < 80 { 0.0 } else { 10_000.0 };
+            world.set_all(|flow| flow.capacity = capacity);
+        },
+        statuses: &[(0, &[Ok, Watching, NoCommits])],
+    },
+    Application {
+        name: "a consumer with a rate limit works off an import of 40 seconds",
+        script: |world, _| {
+            world.set_all(|flow| {
+                flow.inflow = |second| {
+                    if (60..100).contains(&(second % 600)) {
+                        3000.0
+                    } else {
+                        0.0
+                    }
+                };
+            });
+        },
+        statuses: &[(0, &[Ok, Watching])],
+    },
+    Application {
+        name: "a stream processor holds its commits back by a window of one minute",
+        script: |world, second| stay_behind(world, second, 60.0),
+        statuses: &[(0, &[Ok, Watching]), (150, &[Ok])],
+    },
+    Application {
+        name: "static members restart within their session timeout",
+        script: |world, second| match second % 300 {
+            120 => hang(world),
+            160 => {
+                replace_members(world, second / 300);
+                world.set_all(|flow| flow.capacity = 1000.0);
+            }
+            _ => {}
+        },
+        statuses: &[(0, &[Ok, Watching])],
+    },
 ];
 
 const BROKEN: &[Application] = &[
@@ -318,7 +370,7 @@ const BROKEN: &[Application] = &[
         },
         statuses: &[
             (0, &[Ok, Watching, Stalled]),
-            (170, &[Stalled]),
+            (200, &[Stalled]),
             (720, &[Watching, Slow]),
         ],
     },
@@ -331,7 +383,7 @@ const BROKEN: &[Application] = &[
         },
         statuses: &[
             (0, &[Ok, Watching, Stalled, Skewed]),
-            (170, &[Stalled, Skewed]),
+            (200, &[Stalled, Skewed]),
         ],
     },
     Application {
@@ -381,13 +433,15 @@ const BROKEN: &[Application] = &[
         script: |world, second| {
             if second == 120 {
                 world.set_all(|flow| flow.inflow = |_| 0.0);
+                // Commits at round offsets only would be those of a consumer that counts its records.
+                world.flows[0].end += 1.0;
             }
             if second == 200 {
                 hang(world);
                 world.set_all(|flow| flow.end += 1.0);
             }
         },
-        statuses: &[(0, &[Ok, Watching, Stalled]), (250, &[Stalled])],
+        statuses: &[(0, &[Ok, Watching, Stalled]), (280, &[Stalled])],
     },
     Application {
         name: "an error handler seeks to the beginning whenever it reaches one record",
@@ -403,6 +457,60 @@ const BROKEN: &[Application] = &[
             }
         },
         statuses: &[(0, &[Ok, Watching]), (490, &[Watching])],
+    },
+    Application {
+        name: "the members subscribe to a misspelt topic, or to a pattern that matches none",
+        script: |world, _| world.flows.clear(),
+        statuses: &[(0, &[Idle])],
+    },
+    Application {
+        name: "Flink does not discover the partitions that were added",
+        script: |world, second| {
+            run_flink(world, 5000);
+            world.set_all(|flow| flow.sample.topic_partitions = if second < 120 { 4 } else { 8 });
+        },
+        statuses: &[(0, &[Ok, Watching]), (30, &[Ok]), (120, &[Idle])],
+    },
+    Application {
+        name: "a consumer recovers from a stall, and soon hangs for good",
+        script: |world, second| match second {
+            120 | 410 => hang(world),
+            400 => world.set_all(|flow| flow.capacity = 100_000.0),
+            _ => {}
+        },
+        statuses: &[
+            (0, &[Ok, Watching, Stalled]),
+            (460, &[Watching, Stalled]),
+            (1320, &[Stalled]),
+        ],
+    },
+    Application {
+        name: "a second job with the same group id keeps committing an old offset",
+        script: |world, second| {
+            run_flink(world, 10_000);
+            if second % 20 == 2 {
+                world.set_all(|flow| flow.sample.committed = Some(0));
+            }
+            world.set_all(|flow| flow.last_stable = Some(flow.end as u64));
+        },
+        statuses: &[(0, &[Ok, Watching]), (60, &[Watching])],
+    },
+    Application {
+        name: "retention overtakes a slow consumer, which resets itself to the end",
+        script: |world, second| {
+            world.set_all(|flow| {
+                flow.capacity = 30.0;
+                match second % 200 {
+                    180 => flow.start = flow.end as u64 - 1000,
+                    190 => flow.position = flow.end,
+                    _ => {}
+                }
+            });
+        },
+        statuses: &[
+            (0, &[Ok, Watching, Slow]),
+            (180, &[Behind, Slow, AtRisk, DataLost]),
+        ],
     },
 ];
 

@@ -70,7 +70,7 @@ const FAULTS: &[Fault] = &[
         name: "all members hang",
         inject: |world| world.set_all(|flow| flow.capacity = 0.0),
         quiet: 24,
-        within: 45,
+        within: 75,
         status: Status::Stalled,
         message: "has been at offset",
     },
@@ -97,7 +97,7 @@ const FAULTS: &[Fault] = &[
             world.flows[3].capacity = 0.0;
         },
         quiet: 24,
-        within: 45,
+        within: 75,
         status: Status::Skewed,
         message: "only one member is behind: orders/2",
     },
@@ -137,7 +137,7 @@ const FAULTS: &[Fault] = &[
             world.flows[0].retention = 112_000;
         },
         quiet: 24,
-        within: 70,
+        within: 75,
         status: Status::AtRisk,
         message: "retention reaches the committed offset",
     },
@@ -160,7 +160,7 @@ const FAULTS: &[Fault] = &[
             world.flows[1].sample.only_compacted = true;
         },
         quiet: 24,
-        within: 45,
+        within: 75,
         status: Status::Stalled,
         message: "has been at offset",
     },
@@ -219,14 +219,14 @@ fn a_group_that_was_slow_before_the_first_sample_is_never_ok() {
 fn a_verdict_names_the_member_and_the_partition() {
     let mut world = World::new(0);
     world.flows[3].capacity = 0.0;
-    let verdict = world.verdict_after(40);
+    let verdict = world.verdict_after(70);
 
     assert_eq!(verdict.member.as_deref(), Some("bob"));
     assert_eq!(verdict.partition.as_deref(), Some("orders/3"));
     assert_eq!(verdict.partitions[2].status, Status::Ok);
     assert_eq!(verdict.partitions[3].status, Status::Stalled);
     let estimate_ms = verdict.partitions[3].estimated_lag_ms.unwrap();
-    assert!(estimate_ms.abs_diff(40_000) < 1000, "{estimate_ms}");
+    assert!(estimate_ms.abs_diff(70_000) < 1000, "{estimate_ms}");
 }
 
 #[test]
@@ -377,7 +377,7 @@ fn a_gap_is_neither_progress_nor_a_stall() {
         assert_eq!(world.verdict_after(600).rates, None);
         world.set_all(|flow| flow.has_leader = true);
         assert_eq!(world.poll().status, expected);
-        world.run(30);
+        world.run(60);
     }
 }
 
@@ -393,7 +393,7 @@ fn a_rewind_a_new_topic_or_a_new_coordinator_starts_the_history_again() {
         let mut world = World::new(0);
         world.run(60);
         world.set_all(|flow| flow.capacity = 0.0);
-        assert_eq!(world.verdict_after(60).status, Status::Stalled);
+        assert_eq!(world.verdict_after(70).status, Status::Stalled);
 
         change(&mut world);
         assert_eq!(world.poll().status, Status::Watching);
@@ -415,6 +415,7 @@ fn a_history_stays_within_its_size() {
     assert!(world.history.size_bytes() <= 40 * History::BYTES_PER_PARTITION);
 
     world.flows.clear();
+    world.group.uses_membership = false;
     assert_eq!(world.poll().message, "it consumes no partitions");
     assert!(world.history.size_bytes() <= History::BYTES_PER_PARTITION);
 }
