@@ -5,6 +5,7 @@ use chronik_analysis::lag::Status::{
     self, AtRisk, Behind, DataLost, Idle, NoCommits, Ok, Rebalancing, Skewed, Slow, Stalled,
     Stopped, Watching,
 };
+use chronik_analysis::lag::{Pace, judge_pace};
 
 use crate::world::World;
 
@@ -536,6 +537,26 @@ fn no_broken_application_stays_ok() {
         let (_, last) = application.statuses.last().unwrap();
         assert!(!last.contains(&Ok), "{}", application.name);
         play(application);
+    }
+}
+
+#[test]
+fn a_slow_or_failed_checkpoint_does_not_hide_an_application() {
+    for (case, last_pause, silence, expected) in [
+        ("a checkpoint was slow", 85, 50, Pace::Running),
+        ("a checkpoint has failed", 120, 50, Pace::Running),
+        ("the latest one has failed", 60, 115, Pace::Running),
+        ("the application has stopped", 120, 160, Pace::Stopped),
+        ("an operator has moved it since", 300, 1, Pace::Stopped),
+    ] {
+        let mut times_ms: Vec<u64> = (0..10).map(|minute| minute * 60_000).collect();
+        let last_ms = 540_000 + last_pause * 1000;
+        times_ms.push(last_ms);
+        assert_eq!(
+            judge_pace(&times_ms, last_ms + silence * 1000),
+            expected,
+            "{case}"
+        );
     }
 }
 
