@@ -7,6 +7,8 @@
 const COMMITS: usize = 4;
 /// An operator does not commit this often, so these commits are an application's even if they are irregular.
 const MANY_COMMITS: usize = 20;
+/// This many commits are an application's if their pauses are merely of the same order.
+const UNEVEN_COMMITS: usize = 10;
 /// The longest pause may exceed the shortest by a quarter, and by this much.
 const JITTER_MS: u64 = 2000;
 /// A command waits no longer than this for the next commit.
@@ -26,6 +28,10 @@ pub enum Pace {
 
 /// `times_ms` are the wall-clock times of the commits in one partition, in ascending order.
 pub fn judge_pace(times_ms: &[u64], now_ms: u64) -> Pace {
+    if is_running_unevenly(times_ms, now_ms) {
+        return Pace::Running;
+    }
+
     let pace = judge_last_commits(times_ms, now_ms);
     let Some(many) = times_ms.last_chunk::<MANY_COMMITS>() else {
         return pace;
@@ -40,6 +46,27 @@ pub fn judge_pace(times_ms: &[u64], now_ms: u64) -> Pace {
         };
     }
     pace
+}
+
+/// Checkpoints take longer under load, and some fail. Their pauses are too long to wait for the next one.
+fn is_running_unevenly(times_ms: &[u64], now_ms: u64) -> bool {
+    let Some(recent) = times_ms.last_chunk::<UNEVEN_COMMITS>() else {
+        return false;
+    };
+    let mut pauses_ms: Vec<u64> = recent
+        .windows(2)
+        .map(|pair| pair[1].saturating_sub(pair[0]))
+        .collect();
+    pauses_ms.sort_unstable();
+    let median_ms = pauses_ms[pauses_ms.len() / 2];
+    let longest_ms = pauses_ms[pauses_ms.len() - 1];
+
+    // After a far longer pause, the commits are those of an operator who has stopped the application.
+    if longest_ms <= MAX_WATCH_MS || longest_ms / 4 > median_ms {
+        return false;
+    }
+    let silent_ms = now_ms.saturating_sub(recent[UNEVEN_COMMITS - 1]);
+    silent_ms.saturating_sub(CLOCK_SKEW_MS) <= longest_ms.max(median_ms.saturating_mul(2))
 }
 
 /// Returns the longest pause between these commits, if they are regular.
