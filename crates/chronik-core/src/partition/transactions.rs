@@ -10,6 +10,7 @@ use chronik_records::{BatchHeader, Marker};
 use super::aborted::{Aborted, AbortedList};
 use super::control::{Control, Open};
 use super::log::Log;
+use super::restored::RestoredRecords;
 use crate::transaction::{Inquiry, ProducerEpoch, Serial};
 use crate::wire::{Reader, WireError, Writer, read_all};
 
@@ -394,6 +395,7 @@ impl TransactionScan {
             match Control::decode(data) {
                 Ok(Control::Open(open)) => self.transactions.begin(index, open),
                 Ok(Control::Settled { below }) => self.transactions.settle(below),
+                Ok(Control::Restored(records)) => self.end_restored(&records),
                 _ => {}
             }
         } else if let Ok(header) = BatchHeader::read(data) {
@@ -405,6 +407,17 @@ impl TransactionScan {
                     .begin_unknown(header.producer_id, header.base_offset);
             }
         }
+    }
+
+    /// A backup commits some transactions without a marker. Only the entry of its restore tells that they have ended.
+    fn end_restored(&mut self, records: &RestoredRecords) {
+        let end_offset = records.manifest.end().offset;
+        let restored = &records.transactions;
+        self.transactions.retain_open(|transaction| {
+            let open = transaction.open;
+            open.first_offset >= end_offset || restored.open_of(open.producer.id).is_some()
+        });
+        self.transactions.aborted.add_restore_point(end_offset);
     }
 
     pub(crate) fn finish(mut self, start_offset: i64, end_offset: i64) -> Transactions {

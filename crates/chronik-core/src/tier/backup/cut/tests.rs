@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::partition::manifest::ObjectName;
 use crate::partition::test_leader::Leader;
+use crate::partition::{Control, RestoredRecords, TransactionScan};
 use crate::tier::backup::{decode_value, encode_value};
 use crate::transaction::Outcome;
 
@@ -87,6 +88,29 @@ fn a_transaction_that_a_recovery_has_abandoned_is_never_committed() {
     commits.add(&[commit(1, 10)]);
     let committed = commits.find_committed(leader.log().transactions());
     assert_eq!(committed, Ok(BTreeSet::new()));
+}
+
+#[test]
+fn a_recovery_from_the_bucket_does_not_abort_what_a_restore_has_committed_without_a_marker() {
+    let mut leader = Leader::new();
+    leader.begin(1, 0, 0, 10);
+    leader.begin(2, 0, 0, 11);
+    let mut commits = Commits::default();
+    commits.add(&[commit(1, 10)]);
+    let backup = finish(freeze(&leader), &commits);
+
+    let mut scan = TransactionScan::new(&Log::default());
+    for entry in &leader.entries {
+        scan.entry(entry.index, &entry.data);
+    }
+    let end = backup.end;
+    let records = RestoredRecords::new(backup.objects, end, backup.epochs, backup.transactions);
+    let restored = Control::Restored(Box::new(records.unwrap()));
+    scan.entry(end.index + 1, &restored.encode());
+
+    let recovered = scan.finish(0, end.offset);
+    assert!(recovered.open_of(1).is_none());
+    assert!(recovered.open_of(2).is_some());
 }
 
 #[test]
