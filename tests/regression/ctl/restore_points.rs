@@ -9,7 +9,7 @@ use chronik_local::{ChronikOptions, Node, wait};
 use serde_json::Value;
 
 use super::{ALL, CHANGE_BOUND, Ended, Three};
-use crate::support::ctl::{create_on, run_json};
+use crate::support::ctl::{create_on, run_json, run_on_node};
 use crate::support::kcat::{kcat, kcat_consume, kcat_produce};
 use crate::support::minio::Minio;
 use crate::support::tiered::{directory_of, list_objects};
@@ -287,6 +287,81 @@ fn backups_of_some_topics_do_not_expire_the_last_copy_of_another() {
     ctl(&broker, "topic delete scratch-1 --checks=warn --yes");
     await_that("the copy of a deleted topic expires", || {
         !list_ids(&broker).contains(&whole)
+    });
+    broker.finish();
+}
+
+#[test]
+fn a_backup_of_some_topics_does_not_hide_that_the_backup_of_the_others_is_damaged() {
+    let bucket = test_dir();
+    let broker = start(&bucket, &[]);
+    ctl(&broker, "topic create orders audit -p 1 --yes");
+    produce(&broker, "orders", "a:1\n");
+    let whole = back_up(&broker);
+    back_up_with(&broker, "--topics audit");
+    ctl(&broker, "backup status");
+
+    for object in record_objects(&directory_of(&address_of(&broker))) {
+        fs::remove_file(object).unwrap();
+    }
+    await_that("a sweep marks the backup", || {
+        list_damaged_ids(&broker) == [whole]
+    });
+    let status = try_ctl(&broker, "backup status");
+    assert_eq!(status.code, 10, "{status:?}");
+    assert!(status.stdout.contains(&format!("{whole} is damaged")));
+
+    back_up(&broker);
+    back_up_with(&broker, "--topics audit");
+    ctl(&broker, "backup status");
+    broker.finish();
+}
+
+#[test]
+fn the_list_of_addresses_says_what_is_wrong_with_their_newest_backups() {
+    let bucket = test_dir();
+    let broker = start(&bucket, &[]);
+    ctl(&broker, "topic create orders -p 1 --yes");
+    produce(&broker, "orders", "a:1\n");
+    back_up_with(&broker, "--topics orders");
+    for object in record_objects(&directory_of(&address_of(&broker))) {
+        flip_a_bit(&object);
+    }
+    assert_eq!(try_ctl(&broker, "backup verify").code, 10);
+
+    let url = format!("file://{}/bucket", bucket.path().display());
+    let listed = run_on_node(&broker, &["backup", "list", &url]);
+    for note in ["is damaged", "selects only the topics orders"] {
+        assert!(listed.stdout.contains(note), "{listed:?}");
+    }
+    broker.finish();
+}
+
+#[test]
+fn the_last_copy_of_a_topic_outlasts_its_deletion_like_any_other_backup() {
+    let bucket = test_dir();
+    let broker = start(&bucket, &[("backup.keep", "2")]);
+    ctl(&broker, "topic create orders audit -p 1 --yes");
+    produce(&broker, "orders", "a:1\n");
+    let last_copy = back_up(&broker);
+    let replaced = back_up_with(&broker, "--topics audit");
+    back_up_with(&broker, "--topics audit");
+
+    ctl(&broker, "topic delete orders --checks=warn --yes");
+    back_up(&broker);
+    await_that("the replaced backup has expired", || {
+        !list_ids(&broker).contains(&replaced)
+    });
+    let address = address_of(&broker);
+    ctl(
+        &broker,
+        &format!("backup restore {address} --topic orders --yes"),
+    );
+    assert_records_eq!(kcat_consume(&broker.bootstrap(), "orders"), "a:1\n");
+
+    back_up(&broker);
+    await_that("the last copy expires", || {
+        !list_ids(&broker).contains(&last_copy)
     });
     broker.finish();
 }

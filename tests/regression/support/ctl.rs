@@ -238,7 +238,7 @@ pub(crate) fn run_json(node: &Node, arguments: &[&str]) -> Ended {
     run_on_node(node, &[arguments, &["-o", "json"]].concat())
 }
 
-fn run_on_node(node: &Node, arguments: &[&str]) -> Ended {
+pub(crate) fn run_on_node(node: &Node, arguments: &[&str]) -> Ended {
     let home = test_dir();
     let admin = node.admin_address().unwrap().to_string();
     let mut command = command(&home);

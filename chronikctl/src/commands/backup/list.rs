@@ -1,7 +1,7 @@
 //! `chronikctl backup list`: the backups that the bucket has.
 
 use chronik_admin::client::Client;
-use chronik_admin::v1::{BackupAddress, BackupListRequest};
+use chronik_admin::v1::{BackupAddress, BackupListRequest, BackupSummary};
 
 use super::coverage;
 use crate::clock::rfc3339;
@@ -55,15 +55,15 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         );
         report.headlines.push((Tone::Plain, line));
         report.tables.push(tabulate_addresses(&list.found));
+        for newest in list.found.iter().filter_map(|found| found.newest.as_ref()) {
+            add_notes(&mut report, newest);
+        }
         return Ok(report);
     }
 
     let mut table = Table::new(&COLUMNS);
     for backup in &list.backups {
-        if let Some(error) = &backup.error {
-            report.footers.push((Tone::Bad, error.clone()));
-        }
-        coverage::add_footers(&mut report, backup.backup_id, backup.coverage.as_ref());
+        add_notes(&mut report, backup);
 
         // Of a backup with a damaged root, only the id is known.
         if backup.error.is_some() && backup.created_ms == 0 {
@@ -109,6 +109,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             .push((Tone::Plain, format!("there are backups at {address}")));
     }
     Ok(report)
+}
+
+/// Says whether a backup is damaged, and what it leaves out.
+fn add_notes(report: &mut Report, backup: &BackupSummary) {
+    if let Some(error) = &backup.error {
+        report.footers.push((Tone::Bad, error.clone()));
+    }
+    coverage::add_footers(report, backup.backup_id, backup.coverage.as_ref());
 }
 
 fn tabulate_addresses(addresses: &[BackupAddress]) -> Table {

@@ -44,7 +44,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
     let mut report = Report::of("BackupStatus", &status.cluster_id, &status);
     report.rows = Rows::Field("partitions");
-    if status.newest.is_none() {
+    if status.newest.is_none() || status.error.is_some() {
         report.verdict = Verdict::No;
     } else {
         report.verdict = coverage::judge(status.missed.as_ref());

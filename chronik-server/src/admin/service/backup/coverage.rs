@@ -80,12 +80,23 @@ pub(super) async fn load_newest_copies<'a>(
     survey: &'a Survey,
     catalog: &Catalog,
 ) -> Result<Vec<BackupTopics<'a>>, BucketError> {
+    load_copies_as_of(survey, catalog, u64::MAX).await
+}
+
+/// Like [`load_newest_copies`], without the backups after `last_id`.
+pub(super) async fn load_copies_as_of<'a>(
+    survey: &'a Survey,
+    catalog: &Catalog,
+    last_id: u64,
+) -> Result<Vec<BackupTopics<'a>>, BucketError> {
     let mut reliable = survey.reliable_roots(catalog);
+    reliable.retain(|root| root.id <= last_id);
+
     let mut loaded = Vec::new();
     let mut unsuperseded = find_unsuperseded(&survey.roots(), &reliable);
     for backup in survey.readable.iter().rev() {
         let root = backup.root();
-        if !unsuperseded.contains(&root.id) {
+        if root.id > last_id || !unsuperseded.contains(&root.id) {
             continue;
         }
 

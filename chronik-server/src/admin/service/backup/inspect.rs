@@ -189,11 +189,20 @@ pub(super) async fn find_addresses(
         let view = bucket.view(&address);
         let listing = list_backups(&view).await?;
         if !listing.complete.is_empty() {
-            let newest = match StoredBackup::open(&view, None).await {
+            let mut newest = match StoredBackup::open(&view, None).await {
                 Ok(backup) => Some(summarize(backup.root())),
                 Err(BackupError::Bucket(error)) => return Err(error),
                 Err(BackupError::NotFound(_) | BackupError::Damaged { .. }) => None,
             };
+            if let Some(newest) = &mut newest
+                && listing.flagged.contains(&newest.backup_id)
+            {
+                newest.error = Some(format!(
+                    "backup {} at {address} is damaged",
+                    newest.backup_id
+                ));
+            }
+
             found.push(BackupAddress {
                 address: address.to_string(),
                 own: address == *own,

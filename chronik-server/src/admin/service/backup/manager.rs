@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
-use super::coverage::{find_missed_partitions, load_newest_copies};
+use super::coverage::{find_missed_partitions, load_copies_as_of, load_newest_copies};
 use super::create::Creation;
 use super::runs::Run;
 use super::{BackupService, DEFAULT_WITHIN};
@@ -254,12 +254,18 @@ impl BackupService {
         let mut expired = schedule.find_expired(&backups, &reliable);
 
         let copies = load_newest_copies(survey, &view.catalog).await?;
-        let last_copies = find_last_copies(&copies, |id| {
+        let mut last_copies = find_last_copies(&copies, |id| {
             let Some(topic) = view.catalog.topic_by_id(id) else {
                 return false;
             };
             planned.is_none_or(|backup| !backup.coverage.holds_all_of(topic))
         });
+        if let Some(dependent) = schedule.find_dependent(&reliable) {
+            let copies = load_copies_as_of(survey, &view.catalog, dependent.id).await?;
+            let coverage = &dependent.coverage;
+            last_copies.extend(find_last_copies(&copies, |id| coverage.leaves_out(id)));
+        }
+
         expired.retain(|id| !last_copies.contains(id));
         Ok(expired)
     }

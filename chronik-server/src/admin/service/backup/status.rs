@@ -10,7 +10,8 @@ use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::TopicId;
 use chronik_core::tier::backup::Listing;
-use chronik_core::tier::backup::copies::{BackupTopics, find_end_offsets};
+use chronik_core::tier::backup::copies::{BackupTopics, find_end_offsets, find_unreplaced_damage};
+use chronik_core::tier::backup::layout::Doubt;
 use tokio::time::timeout;
 
 use super::coverage::{describe_missing, find_missed_partitions, load_newest_copies};
@@ -33,6 +34,8 @@ struct NewestBackup {
     /// By topic id, because a topic that was created again is not in the backup.
     end_offsets: BTreeMap<(TopicId, u32), i64>,
     missed_partitions: Vec<String>,
+    /// A damaged backup of topics that the newest one does not select.
+    damaged_id: Option<u64>,
 }
 
 pub(super) async fn report_uploads(broker: &Broker) -> Result<NodeBackupReport, AdminError> {
@@ -85,6 +88,11 @@ pub(super) async fn collect_status(
     {
         error = Some(doubt.to_string());
         newest = NewestBackup::default();
+    }
+
+    if let Some(id) = newest.damaged_id {
+        let doubt = Doubt::Damaged(id);
+        error = Some(format!("it selects only some topics, and {doubt}"));
     }
 
     let mut missed = None;
@@ -140,6 +148,9 @@ async fn load_newest(
     let copies = load_newest_copies(&survey, &view.catalog).await?;
     newest.end_offsets = find_end_offsets(&copies);
     newest.missed_partitions = find_missed_partitions(&survey, &view.catalog);
+
+    let reliable = survey.reliable_roots(&view.catalog);
+    newest.damaged_id = find_unreplaced_damage(&survey.roots(), &reliable, &survey.listing.flagged);
     Ok(newest)
 }
 

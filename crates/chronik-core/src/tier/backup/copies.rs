@@ -109,6 +109,25 @@ pub fn find_end_offsets(backups: &[BackupTopics<'_>]) -> BTreeMap<(TopicId, u32)
     end_offsets
 }
 
+/// Returns the newest of the `flagged` backups that no newer one has replaced. The search ends like that of
+/// [`name_missed_partitions`], so a backup of a few topics does not hide that the backup of all others is damaged.
+pub fn find_unreplaced_damage(
+    backups: &[&Backup],
+    reliable: &[&Backup],
+    flagged: &BTreeSet<u64>,
+) -> Option<u64> {
+    let unsuperseded = find_unsuperseded(backups, reliable);
+    for backup in backups.iter().rev() {
+        if flagged.contains(&backup.id) && unsuperseded.contains(&backup.id) {
+            return Some(backup.id);
+        }
+        if backup.is_regular() {
+            break;
+        }
+    }
+    None
+}
+
 /// Names the partitions of existing topics that the latest attempt to back them up has missed.
 ///
 /// The search ends at a backup that is scheduled or selects all topics. A topic that the schedule excludes is therefore

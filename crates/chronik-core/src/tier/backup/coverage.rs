@@ -22,6 +22,8 @@ pub struct Coverage {
     /// The backup is *partial* if there are any. It describes each of these partitions as an empty log, unless their topic
     /// was still being restored. It has nothing of such a topic.
     pub missing: BTreeMap<TopicId, MissingPartitions>,
+    /// The topics that existed at its time, and that the selection leaves out.
+    pub unselected: BTreeSet<TopicId>,
 }
 
 /// Patterns of topic names. The default selects all topics.
@@ -78,6 +80,11 @@ impl Coverage {
     pub fn lacks_partition(&self, topic: TopicId, partition: u32) -> bool {
         let missing = self.missing.get(&topic);
         missing.is_some_and(|missing| missing.numbers.contains(&partition))
+    }
+
+    /// Whether the topic existed at the backup's time, and the backup lacks some or all of it.
+    pub fn leaves_out(&self, topic: TopicId) -> bool {
+        self.unselected.contains(&topic) || self.missing.contains_key(&topic)
     }
 
     /// Whether the backup holds all partitions of a topic that existed at its time.

@@ -266,6 +266,9 @@ impl BackupWriter {
                 if !topic.is_restoring() {
                     self.root.coverage.missing.remove(&topic.id);
                 }
+                if !self.root.coverage.selection.selects(&topic.name) {
+                    self.root.coverage.unselected.insert(topic.id);
+                }
                 deleted.push(topic.id);
                 continue;
             }

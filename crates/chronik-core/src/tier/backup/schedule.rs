@@ -38,6 +38,17 @@ impl Schedule {
         }
     }
 
+    /// Returns the oldest of the `keep` newest backups of either kind, if it leaves something out. The older copies of what
+    /// it leaves out must not expire yet, even if their topics have been deleted or recovered empty since. Otherwise the
+    /// deletion of a topic, which has to precede its restore, would expire its only copy at once.
+    pub fn find_dependent<'a>(&self, reliable: &[&'a Backup]) -> Option<&'a Backup> {
+        let oldest = reliable.iter().rev().nth(self.keep.saturating_sub(1))?;
+        if oldest.coverage.is_whole() {
+            return None;
+        }
+        Some(oldest)
+    }
+
     /// Returns the ids of the backups that newer ones have replaced. Only the `reliable` ones replace any.
     ///
     /// Age alone expires nothing, so neither a wrong clock nor failing backups can remove the last good one. Scheduled

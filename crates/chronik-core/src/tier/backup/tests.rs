@@ -73,6 +73,7 @@ fn partial_root() -> Backup {
             exclude: vec!["old".to_owned()],
         },
         missing: [(TOPIC, missing)].into(),
+        unselected: [TopicId([9; 16])].into(),
     };
     Backup {
         coverage,
