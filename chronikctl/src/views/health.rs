@@ -146,8 +146,10 @@ fn render(mut health: Health, args: &Args, unit: &str) -> Report {
 /// The risks that leave a cluster healthy, each with the command that removes it.
 pub(crate) fn warning_lines(health: &Health) -> impl Iterator<Item = (Tone, String)> {
     health.warnings.iter().flat_map(|warning| {
-        let examples = warning.items.join(", ");
-        let line = format!("WARNING {}: {} ({examples})", warning.code, warning.message);
+        let mut line = format!("WARNING {}: {}", warning.code, warning.message);
+        if !warning.items.is_empty() {
+            line += &format!(" ({})", warning.items.join(", "));
+        }
         [
             (Tone::Warn, line),
             (Tone::Dim, format!("  ->  {}", warning.hint)),

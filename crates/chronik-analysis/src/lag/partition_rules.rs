@@ -253,6 +253,9 @@ fn judge_progress(
         return Reason::MaybeAborted;
     }
 
+    // Only an application that chooses its own offsets can commit its last record instead of the next.
+    let may_commit_one_short = history.is_one_short() && !group.commits_often;
+
     // A consumer that crashes leaves its group empty for a while, so this rule comes before the next.
     let stall_limit_ms = group_history.stall_limit_ms(history);
     if let Some(takeovers) = history.takeovers()
@@ -260,7 +263,7 @@ fn judge_progress(
         && takeovers.last_ms - takeovers.first_ms >= stall_limit_ms
         && sample.committed.is_some()
         && !may_be_marker(sample)
-        && !history.is_one_short()
+        && !may_commit_one_short
     {
         return Reason::CrashLoop {
             members: takeovers.count,
@@ -314,9 +317,9 @@ fn judge_progress(
         Reason::TooFewCommits
     } else if may_be_marker(sample) {
         Reason::MaybeMarker
-    } else if history.is_one_short() && history.commits().is_empty() {
+    } else if may_commit_one_short && history.commits().is_empty() {
         Reason::Silent
-    } else if history.is_one_short() {
+    } else if may_commit_one_short {
         Reason::MaybeOffByOne
     } else if knows_period || waited_ms >= MAX_PERIOD_MS {
         Reason::Stalled

@@ -245,6 +245,19 @@ fn the_stall_limit_is_ninety_seconds_until_the_commit_period_is_known() {
 }
 
 #[test]
+fn a_streams_application_that_hangs_on_the_last_record_is_stalled() {
+    let mut world = World::new(0);
+    world.group.commits_often = true;
+    world.set_all(|flow| {
+        flow.capacity = 0.0;
+        flow.inflow = |_| 0.0;
+        flow.end = 1.0;
+        flow.sample.only_markers = Some(false);
+    });
+    assert_eq!(world.verdict_after(95).status, Status::Stalled);
+}
+
+#[test]
 fn a_missing_commit_is_a_warning_once_new_records_have_waited() {
     let mut world = World::new(0);
     world.set_all(|flow| {
