@@ -1,21 +1,23 @@
 //! Checks whether a measurement is valid. If any entry is red, all numbers of the run are invalid.
 
+mod generator;
 mod inputs;
 
 use chronik_local::cpu_steal::STEAL_MAX;
 use serde::{Deserialize, Serialize};
 
+use self::generator::LatencyError;
 use crate::load::{EndReason, Measurement};
 use crate::model::BenchResult;
+use crate::pacer::Arrival;
 use crate::plan::{Drive, Plan};
 use crate::recorder::Tag;
 
-const LITTLE_TOLERANCE: f64 = 0.05;
+/// A run is invalid if its p50, its p99 or its throughput may be wrong by more than this share.
+const ERROR_MAX: f64 = 0.05;
 /// Minimum mean number of messages in flight for Little's law, a law of averages, to be checked.
 const LITTLE_MIN_IN_FLIGHT: f64 = 0.5;
 pub(crate) const LITTLE_MIN_SAMPLES: u64 = 500;
-const LATENESS_P99_MAX_US: f64 = 1_000.0;
-const ACHIEVED_MIN: f64 = 0.99;
 const DRIFT_MAX_US_PER_S: f64 = 200.0;
 const GENERATOR_CPU_AMBER: f64 = 0.7;
 const CEILING_AMBER: f64 = 0.8;
@@ -25,7 +27,7 @@ const LOOP_FULL_MIN: f64 = 0.9;
 const REPORT_BUG: &str =
     "discard this result, and report it with its result.json as a bug in chronik-bench";
 
-/// Name of the entry for how late messages were sent while the send queue had capacity.
+/// Name of the entry for how much the generator's own delays have added to the latencies.
 pub(crate) const SEND_LATENESS: &str = "send lateness";
 
 /// All checks of one run.
@@ -130,7 +132,15 @@ pub(crate) struct Facts {
     pub(crate) markers: u64,
     pub(crate) maybe_stored: u64,
     pub(crate) offset_growth: Option<u64>,
-    pub(crate) lateness_p99_us: Option<f64>,
+    pub(crate) p50_error: Option<LatencyError>,
+    pub(crate) p99_error: Option<LatencyError>,
+    /// The net share of the window's messages that late sends have moved into it.
+    pub(crate) shifted_share: f64,
+    /// The share by which the schedule itself may be below the target rate.
+    pub(crate) schedule_noise: f64,
+    /// The share of the window that a producer has spent in long pauses, on average.
+    pub(crate) paused_share: f64,
+    pub(crate) producers: u32,
     pub(crate) achieved: Option<f64>,
     pub(crate) blocked: u64,
     pub(crate) drift_us: f64,
@@ -157,7 +167,7 @@ pub(crate) fn audit(plan: &Plan, measurement: &Measurement, result: &BenchResult
 fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts {
     let totals = &measurement.totals;
     let service = measurement.window.get(Tag::AckService);
-    let tag = |name: &str| result.latency_us.by_tag.get(name);
+    let producer_us = result.time.window_s * 1e6 * f64::from(plan.producers);
     Facts {
         is_open_loop: plan.is_open_loop(),
         is_complete: result.complete,
@@ -213,7 +223,12 @@ fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts 
         markers: totals.markers,
         maybe_stored: totals.undecided + measurement.undecided_at_end,
         offset_growth: result.integrity.offset_growth,
-        lateness_p99_us: tag("lateness").map(|latency| latency.p99),
+        p50_error: latency_error(measurement, 0.5),
+        p99_error: latency_error(measurement, 0.99),
+        shifted_share: totals.shifted_into_window as f64 / totals.intended.max(1) as f64,
+        schedule_noise: schedule_noise(plan, totals.intended, result),
+        paused_share: totals.paused_us as f64 / producer_us.max(1.0),
+        producers: plan.producers,
         achieved: result.throughput.achieved_of_target,
         blocked: totals.blocked,
         drift_us: measurement.drift_us,
@@ -234,6 +249,29 @@ fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts 
     }
 }
 
+fn latency_error(measurement: &Measurement, quantile: f64) -> Option<LatencyError> {
+    let measured = measurement.window.get(Tag::AckResponse)?;
+    let adjusted = measurement.window.get(Tag::AckAdjusted)?;
+    Some(LatencyError {
+        measured_us: measured.value_at_quantile(quantile) as f64,
+        adjusted_us: adjusted.value_at_quantile(quantile) as f64,
+    })
+}
+
+/// A uniform schedule is rounded to whole messages. A random one is allowed three standard deviations.
+fn schedule_noise(plan: &Plan, sent: u64, result: &BenchResult) -> f64 {
+    let Drive::Open { arrival, .. } = plan.drive else {
+        return 0.0;
+    };
+
+    let achieved = result.throughput.achieved_of_target.unwrap_or(0.0);
+    let share_of_one_message = achieved / sent.max(1) as f64;
+    match arrival {
+        Arrival::Uniform => share_of_one_message,
+        Arrival::Poisson => 3.0 * share_of_one_message.sqrt(),
+    }
+}
+
 /// Runs all checks on the facts.
 pub(crate) fn evaluate(facts: &Facts) -> Audit {
     let entries = vec![
@@ -244,8 +282,9 @@ pub(crate) fn evaluate(facts: &Facts) -> Audit {
         histogram_count(facts),
         offsets(facts),
         ranges(facts),
-        lateness(facts),
-        achieved(facts),
+        generator::check_lateness(facts),
+        generator::check_rate(facts),
+        generator::check_pauses(facts),
         clocks(facts),
         processors(facts),
         wire(facts),
@@ -318,7 +357,7 @@ fn littles_law(facts: &Facts) -> Entry {
     let computed = (timed_us + facts.flight_untimed_us) / facts.flight_s / 1e6;
 
     // Allow three standard errors of the gauge, so that sampling noise does not fail the check.
-    let allowed = LITTLE_TOLERANCE * facts.gauge_mean + 3.0 * facts.gauge_error;
+    let allowed = ERROR_MAX * facts.gauge_mean + 3.0 * facts.gauge_error;
     let difference = (computed - facts.gauge_mean).abs();
     let detail = format!(
         "{} x {:.3} ms, {:+.1} s at the window boundaries, over {:.3} s = {computed:.2} in flight; the gauge saw {:.2} +- {:.2}",
@@ -453,74 +492,20 @@ fn ranges(facts: &Facts) -> Entry {
     )
 }
 
-/// Only counts messages that found capacity in the queue: with a full queue, the cluster causes the lateness.
-fn lateness(facts: &Facts) -> Entry {
-    let name = SEND_LATENESS;
-    if !facts.is_open_loop {
-        return entry(name, Light::Skipped, "not an open loop".to_owned());
-    }
-    let Some(p99_us) = facts.lateness_p99_us else {
-        let reason = "no message was sent without backpressure";
-        return entry(name, Light::Skipped, reason.to_owned());
-    };
-
-    let detail = format!(
-        "p99 {:.0} us without backpressure (limit {LATENESS_P99_MAX_US:.0})",
-        p99_us
-    );
-    entry(name, red_if(p99_us > LATENESS_P99_MAX_US), detail).explain(
-        "the generator sent late, which adds its own delay to the latencies",
-        "stop other work on this machine, lower --rate, or spread the load with --agents; `chronik-bench doctor` checks the timers",
-    )
-}
-
-fn achieved(facts: &Facts) -> Entry {
-    let name = "target rate";
-    let achieved = match facts.achieved {
-        Some(achieved) if facts.is_open_loop && facts.is_complete => achieved,
-        _ => return entry(name, Light::Skipped, "no complete open loop".to_owned()),
-    };
-
-    let detail = format!(
-        "{:.2} % of the schedule was sent; {} sends were blocked by a full queue",
-        achieved * 100.0,
-        facts.blocked
-    );
-    let is_short = achieved < ACHIEVED_MIN;
-
-    // If sends were blocked, the cluster caused the shortfall, and the SLO judges it.
-    let light = match (is_short, facts.blocked > 0) {
-        (false, _) => Light::Green,
-        (true, true) => Light::Amber,
-        (true, false) => Light::Red,
-    };
-    let (finding, advice) = if facts.blocked > 0 {
-        (
-            "the cluster did not keep up with --rate",
-            "lower --rate; `chronik-bench find-max` finds the highest rate that the cluster sustains",
-        )
-    } else {
-        (
-            "the generator did not keep up with --rate",
-            "raise --producers, lower --rate, or spread the load with --agents",
-        )
-    };
-    entry(name, light, detail).explain(finding, advice)
-}
-
+/// All times are from the monotonic clock. If that is the clock that was wrong, they are wrong by the drift.
 fn clocks(facts: &Facts) -> Entry {
-    let allowed = DRIFT_MAX_US_PER_S * facts.run_s.max(1.0);
+    let drift_us_per_s = facts.drift_us.abs() / facts.run_s.max(1.0);
+    let light = if drift_us_per_s > ERROR_MAX * 1e6 {
+        Light::Red
+    } else {
+        amber_if(drift_us_per_s > DRIFT_MAX_US_PER_S)
+    };
     let detail = format!(
         "wall against monotonic: {:.0} us over {:.0} s",
         facts.drift_us, facts.run_s
     );
 
-    entry(
-        "clock drift",
-        red_if(facts.drift_us.abs() > allowed),
-        detail,
-    )
-    .explain(
+    entry("clock drift", light, detail).explain(
         "the wall clock was adjusted during the run",
         "wait until the clock is synchronized, then repeat the run",
     )

@@ -170,7 +170,7 @@ pub(crate) struct SafetyArguments {
     /// The context's name, to load a protected context in scripts; implies --yes
     #[arg(long, value_name = "CONTEXT", requires = "context")]
     pub(crate) confirm: Option<String>,
-    /// Do not ask before a load without a rate limit on a cluster that is not on loopback
+    /// Do not ask before a large load (over 1 GiB or 100 partitions, or without a rate limit) on a cluster that is not on loopback
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Keep the temporary topics at the end; `clean --kept` deletes them

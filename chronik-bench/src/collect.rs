@@ -139,7 +139,7 @@ impl Interval {
         let timed = self
             .all
             .iter()
-            .filter(|(tag, _)| !matches!(tag, Tag::Broker(_)));
+            .filter(|(tag, _)| !matches!(tag, Tag::Broker(_) | Tag::AckAdjusted));
 
         Row {
             second: self.second,

@@ -46,7 +46,8 @@ impl Exit {
         }
     }
 
-    /// Returns the more severe outcome: lost records rank above invalid numbers, which rank above slow ones.
+    /// Returns the more severe outcome: lost records rank above invalid numbers, which rank above slow ones. An
+    /// interrupt ranks above every verdict on the numbers, because the measurement was not finished.
     #[must_use]
     pub(crate) fn worst(self, other: Self) -> Self {
         if self.severity() >= other.severity() {
@@ -59,10 +60,10 @@ impl Exit {
     fn severity(self) -> u8 {
         match self {
             Self::Pass => 0,
-            Self::Interrupted => 1,
-            Self::Inconclusive => 2,
-            Self::Fail => 3,
-            Self::Invalid => 4,
+            Self::Inconclusive => 1,
+            Self::Fail => 2,
+            Self::Invalid => 3,
+            Self::Interrupted => 4,
             Self::Integrity => 5,
             Self::CouldNotRun => 6,
             Self::Usage => 7,
@@ -78,6 +79,7 @@ mod tests {
     fn the_most_severe_exit_wins() {
         let order = [
             Exit::Integrity,
+            Exit::Interrupted,
             Exit::Invalid,
             Exit::Fail,
             Exit::Inconclusive,

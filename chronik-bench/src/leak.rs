@@ -73,13 +73,7 @@ pub(crate) fn find(rows: &[HostRow], total: Duration, limits: &LeakLimits) -> Ve
     let mut leaks = Vec::new();
     for (subject, rows) in by_subject {
         for (resource, reading, limit) in &resources {
-            let samples = rows.iter().filter_map(|row| {
-                Some(Sample {
-                    at_s: row.at_s,
-                    value: reading(row)?,
-                })
-            });
-            let Some(growth) = Growth::fit(samples) else {
+            let Some(growth) = fit_growth(&rows, *reading) else {
                 continue;
             };
 
@@ -90,7 +84,7 @@ pub(crate) fn find(rows: &[HostRow], total: Duration, limits: &LeakLimits) -> Ve
                 slope,
                 limit_per_minute: *limit,
                 is_over: limit.is_some_and(|limit| growth.exceeds(limit)),
-                hours_to_exhaustion: rows.last().and_then(|row| hours_left(resource, slope, row)),
+                hours_to_exhaustion: hours_left(resource, slope, &rows),
             });
         }
     }
@@ -148,17 +142,31 @@ fn skipped(total: Duration) -> Duration {
     }
 }
 
-fn hours_left(resource: &str, slope: Slope, latest: &HostRow) -> Option<f64> {
-    let headroom = match resource {
-        _ if slope.low <= 0.0 => None,
+fn fit_growth(rows: &[&HostRow], reading: Reading) -> Option<Growth> {
+    Growth::fit(rows.iter().filter_map(|row| {
+        Some(Sample {
+            at_s: row.at_s,
+            value: reading(row)?,
+        })
+    }))
+}
+
+fn hours_left(resource: &str, slope: Slope, rows: &[&HostRow]) -> Option<f64> {
+    let minutes = match resource {
+        _ if slope.low <= 0.0 => return None,
         MEMORY => {
             let memory = crate::fingerprint::of_this_machine(false).memory_bytes as f64;
-            Some(memory - latest.resident_bytes?)
+            (memory - rows.last()?.resident_bytes?) / slope.value
         }
-        DISK => latest.disk_free_bytes,
-        _ => None,
+        DISK => {
+            // Brokers that share a disk fill it together.
+            let free_growth = fit_growth(rows, |row| row.disk_free_bytes)?;
+            let free_bytes = rows.iter().rev().find_map(|row| row.disk_free_bytes)?;
+            free_bytes / slope.value.max(-free_growth.per_minute.value)
+        }
+        _ => return None,
     };
-    Some(headroom?.max(0.0) / slope.value / 60.0)
+    Some(minutes.max(0.0) / 60.0)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::clock::wall_now;
 use crate::error::BenchError;
 use crate::load::StartBarrier;
 use crate::pacer::{Arrival, Pacing, Profile};
-use crate::safety::Owner;
+use crate::safety::{Demand, Owner};
 use crate::units::share;
 use crate::workload::{KeySpec, Payloads, SizeSpec};
 
@@ -38,6 +38,8 @@ pub(crate) struct Plan {
     pub(crate) writes_to_existing: bool,
     pub(crate) owner: Owner,
     pub(crate) safety: SafetyArguments,
+    /// All loads of a command that runs several, so that the user is asked before the first one.
+    pub(crate) command_demands: Vec<Demand>,
     /// Consumers join a group or commit offsets, so there are groups to delete afterwards.
     pub(crate) creates_groups: bool,
     /// The rate comes from a search for the cluster's maximum.
@@ -102,6 +104,15 @@ pub(crate) enum Warmup {
     Fixed(Duration),
     /// Until the rate is steady.
     Auto,
+}
+
+impl Warmup {
+    pub(crate) const fn longest(self) -> Duration {
+        match self {
+            Self::Fixed(duration) => duration,
+            Self::Auto => Duration::from_secs(120),
+        }
+    }
 }
 
 impl Plan {
@@ -196,6 +207,7 @@ impl Plan {
             owner,
             safety: arguments.safety.clone(),
             creates_groups: arguments.mode == Mode::Connect || client.commits_offsets(),
+            command_demands: Vec::new(),
             is_search: false,
             is_prepared: false,
             has_disposable_cluster: false,
@@ -286,14 +298,6 @@ impl Plan {
     /// Whether the load measures how fast existing records are read.
     pub(crate) fn measures_reading(&self) -> bool {
         self.mode == Mode::Consume || self.until_drained
-    }
-
-    /// Whether the user has said how hard the cluster is loaded.
-    pub(crate) fn has_rate_limit(&self) -> bool {
-        if self.mode == Mode::Consume {
-            return self.consume_rate.is_some();
-        }
-        self.is_open_loop() && !self.is_search
     }
 
     /// Returns a name that the cleanup recognises, for a consumer group or a further topic of this load.

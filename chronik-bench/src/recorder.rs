@@ -20,6 +20,8 @@ pub(crate) const INTERVAL_NS: u64 = 1_000_000_000;
 pub(crate) enum Tag {
     /// From the intended send to the acknowledgement.
     AckResponse,
+    /// Like `AckResponse`, without the delays that the generator itself may have caused.
+    AckAdjusted,
     /// From the actual send to the acknowledgement.
     AckService,
     /// From the intended send to the receipt.
@@ -87,6 +89,10 @@ pub(crate) struct Counters {
     pub(crate) clamped: u64,
     /// Sends that found the send queue or the limit of outstanding messages full.
     pub(crate) blocked: u64,
+    /// Messages that the generator's lateness has moved into the window, minus those that it has moved out.
+    pub(crate) shifted_into_window: i64,
+    /// Time within the window that poll threads have spent in long pauses.
+    pub(crate) paused_us: u64,
     /// Latenesses too long for the 24 bits that carry them.
     pub(crate) saturated: u64,
     pub(crate) transactions: u64,
@@ -236,6 +242,8 @@ impl Counters {
             unsent,
             clamped,
             blocked,
+            shifted_into_window,
+            paused_us,
             saturated,
             transactions,
             markers,
@@ -265,6 +273,8 @@ impl Counters {
         self.unsent += unsent;
         self.clamped += clamped;
         self.blocked += blocked;
+        self.shifted_into_window += shifted_into_window;
+        self.paused_us += paused_us;
         self.saturated += saturated;
         self.transactions += transactions;
         self.markers += markers;
@@ -324,6 +334,7 @@ impl Tag {
     pub(crate) fn name(self) -> String {
         match self {
             Self::AckResponse => "ack-response".into(),
+            Self::AckAdjusted => "ack-adjusted".into(),
             Self::AckService => "ack-service".into(),
             Self::EndToEnd => "e2e".into(),
             Self::RoundTrip => "round-trip".into(),

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::net::ToSocketAddrs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::SyncSender;
 use std::thread;
@@ -18,6 +20,7 @@ use crate::client::ClientSettings;
 use crate::error::BenchError;
 use crate::load::Shared;
 use crate::plan::Plan;
+use crate::safety;
 use crate::topic::BrokerAddress;
 
 /// Subject name of this process.
@@ -27,6 +30,8 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// After this many samples, threads are read only for one in `THREADS_EVERY`: a long run keeps all samples in memory.
 const THREADS_FIRST: u64 = 120;
 const THREADS_EVERY: u64 = 30;
+/// Log directories can hold many files, so the wait after measuring them is this many times as long as that took.
+const DISK_WAIT_FACTOR: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Prefixes of the metrics that are kept; a page may have thousands.
 const KEPT_PREFIXES: [&str; 5] = [
@@ -53,7 +58,7 @@ pub(crate) struct HostRow {
     pub(crate) cpu_seconds: Option<f64>,
     pub(crate) resident_bytes: Option<f64>,
     pub(crate) disk_written_bytes: Option<f64>,
-    /// Usage of the whole file system that holds the process's data.
+    /// Space that the files in a local broker's log directories take; not in every sample.
     pub(crate) disk_used_bytes: Option<f64>,
     pub(crate) disk_free_bytes: Option<f64>,
     pub(crate) open_files: Option<f64>,
@@ -70,8 +75,8 @@ pub(crate) struct HostRow {
 pub(crate) struct Subjects {
     /// Local broker processes, with their names in reports.
     brokers: BTreeMap<u32, String>,
-    /// Their data directories.
-    folders: BTreeMap<u32, PathBuf>,
+    /// Their log directories by name, if the brokers have reported them.
+    log_dirs: BTreeMap<String, Vec<PathBuf>>,
     urls: Vec<String>,
     /// The credentials for pages at `https` URLs.
     connector: Connector,
@@ -81,17 +86,31 @@ pub(crate) struct Subjects {
 impl Subjects {
     /// `auto` finds the local processes that listen on the advertised broker addresses.
     pub(crate) fn new(plan: &Plan, brokers: &[BrokerAddress]) -> Result<Self, BenchError> {
+        let listeners = listeners(brokers);
         let mut found = BTreeMap::new();
         for text in &plan.host_sample {
             match text.strip_prefix("pid:").unwrap_or(text) {
-                "auto" => found.extend(listeners(brokers)),
+                "auto" => found.extend(
+                    listeners
+                        .iter()
+                        .map(|(pid, id)| (*pid, format!("broker {id}"))),
+                ),
                 number => found.extend(number.parse().ok().map(|pid| (pid, format!("pid:{pid}")))),
             }
         }
 
-        let folders = found
-            .keys()
-            .filter_map(|pid| Some((*pid, data_folder(*pid)?)));
+        let mut log_dirs = BTreeMap::new();
+        for (pid, name) in &found {
+            let Some(id) = listeners.get(pid) else {
+                continue;
+            };
+            let reported = safety::log_dirs(plan, *id);
+            let dirs: Vec<PathBuf> = reported.iter().map(|dir| resolve_path(*pid, dir)).collect();
+            if !dirs.is_empty() {
+                log_dirs.insert(name.clone(), dirs);
+            }
+        }
+
         let urls = plan.metrics_urls.clone();
         let connector = if urls.iter().any(|url| url.starts_with("https://")) {
             plan.client.connector()?
@@ -100,7 +119,7 @@ impl Subjects {
         };
 
         Ok(Self {
-            folders: folders.collect(),
+            log_dirs,
             brokers: found,
             urls,
             connector,
@@ -137,11 +156,19 @@ impl Subjects {
     pub(crate) fn watch(&self, shared: &Shared, rows: &SyncSender<HostRow>) {
         let clock = shared.clock();
         let mut next = Instant::now();
+        let mut disks_due = next;
         for number in 0u64.. {
             let is_last = shared.is_finished();
             let at_s = clock.now_ns() as f64 / 1e9;
             let with_threads = number < THREADS_FIRST || number.is_multiple_of(THREADS_EVERY);
-            for row in self.sample(at_s, std::process::id(), with_threads) {
+            let mut sampled = self.sample(at_s, std::process::id(), with_threads);
+            let now = Instant::now();
+            if now >= disks_due || is_last {
+                self.measure_disks(&mut sampled);
+                disks_due = now + now.elapsed() * DISK_WAIT_FACTOR;
+            }
+
+            for row in sampled {
                 // Sampling is best effort: a full channel drops a row and never blocks the load.
                 let _ = rows.try_send(row);
             }
@@ -155,6 +182,20 @@ impl Subjects {
         }
     }
 
+    fn measure_disks(&self, rows: &mut [HostRow]) {
+        for row in rows {
+            let Some(dirs) = self.log_dirs.get(&row.subject) else {
+                continue;
+            };
+            let used: io::Result<u64> = dirs.iter().map(|dir| allocated_bytes(dir)).sum();
+            row.disk_used_bytes = used.ok().map(|bytes| bytes as f64);
+            row.disk_free_bytes = dirs
+                .iter()
+                .filter_map(|dir| free_bytes(dir))
+                .reduce(f64::min);
+        }
+    }
+
     /// Samples the brokers and the process that generates the load.
     pub(crate) fn sample(&self, at_s: f64, generator_pid: u32, with_threads: bool) -> Vec<HostRow> {
         let own = std::iter::once((generator_pid, GENERATOR));
@@ -163,10 +204,7 @@ impl Subjects {
             .chain(brokers)
             .filter_map(|(pid, name)| {
                 let sample = Sample::of(pid).ok()?;
-                let disk = self.folders.get(&pid).and_then(|folder| disk_of(folder));
                 Some(HostRow {
-                    disk_used_bytes: disk.map(|(used, _)| used),
-                    disk_free_bytes: disk.map(|(_, free)| free),
                     thread_cpu_seconds: if with_threads && name != GENERATOR {
                         thread_cpu_seconds(pid)
                     } else {
@@ -261,42 +299,36 @@ fn parse_metrics(page: &str) -> BTreeMap<String, f64> {
         .collect()
 }
 
-/// Used and free bytes of the file system that a folder is on.
-fn disk_of(folder: &Path) -> Option<(f64, f64)> {
-    let found = statvfs(folder).ok()?;
-    let bytes = |blocks: u64| blocks as f64 * found.f_frsize as f64;
-    Some((
-        bytes(found.f_blocks.saturating_sub(found.f_bfree)),
-        bytes(found.f_bavail),
-    ))
+fn free_bytes(dir: &Path) -> Option<f64> {
+    let disk = statvfs(dir).ok()?;
+    Some(disk.f_bavail as f64 * disk.f_frsize as f64)
 }
 
-/// Returns the directory of the largest file that a process has open for writing.
-fn data_folder(pid: u32) -> Option<PathBuf> {
-    let entries = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-    let written = entries.filter_map(|entry| {
-        let handle = entry.ok()?;
-        // The entry is a symlink; use the metadata of its target.
-        let about = fs::metadata(handle.path()).ok()?;
-        let name = handle.file_name();
-        let state = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", name.to_str()?)).ok()?;
-        if !about.is_file() || !is_written(&state) {
-            return None;
-        }
-        Some((about.len(), handle.path()))
-    });
-    let (_, largest) = written.max()?;
-    Some(fs::read_link(largest).ok()?.parent()?.to_path_buf())
+/// Returns the space that the files below a directory take on the disk.
+fn allocated_bytes(dir: &Path) -> io::Result<u64> {
+    let mut total = 0;
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let bytes = match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => allocated_bytes(&entry.path()),
+            other => other.map(|metadata| metadata.blocks() * 512),
+        };
+        // A running broker deletes files, and a volume's `lost+found` is not readable.
+        total += bytes.unwrap_or(0);
+    }
+    Ok(total)
 }
 
-/// The last octal digit of a descriptor's flags is its access mode; 0 is read-only.
-fn is_written(state: &str) -> bool {
-    let flags = state.lines().find_map(|line| line.strip_prefix("flags:"));
-    flags.is_some_and(|flags| flags.trim_end().ends_with(['1', '2']))
+/// Returns where a process's path leads, even if the process is in a container or has another working directory.
+fn resolve_path(pid: u32, path: &Path) -> PathBuf {
+    match path.strip_prefix("/") {
+        Ok(below_root) => Path::new(&format!("/proc/{pid}/root")).join(below_root),
+        Err(_) => Path::new(&format!("/proc/{pid}/cwd")).join(path),
+    }
 }
 
-/// Returns the local processes that listen on the brokers' ports, if the addresses belong to this machine.
-fn listeners(brokers: &[BrokerAddress]) -> BTreeMap<u32, String> {
+/// Returns the broker id of each process that listens on a broker's port, if the address belongs to this machine.
+fn listeners(brokers: &[BrokerAddress]) -> BTreeMap<u32, i32> {
     let ports: BTreeMap<u16, i32> = brokers
         .iter()
         .filter(|broker| is_local(&broker.host, broker.port))
@@ -317,20 +349,19 @@ fn listeners(brokers: &[BrokerAddress]) -> BTreeMap<u32, String> {
     let holders = processes
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
         .filter(|pid| *pid != std::process::id())
-        .filter_map(|pid| Some((pid, format!("broker {}", broker_of(pid, &sockets)?))));
+        .filter_map(|pid| Some((pid, broker_of(pid, &sockets)?)));
     without_children(holders.collect())
 }
 
 /// A Chronik node's watchdog holds its sockets too.
-fn without_children(holders: BTreeMap<u32, String>) -> BTreeMap<u32, String> {
+fn without_children(holders: BTreeMap<u32, i32>) -> BTreeMap<u32, i32> {
     let parent_of = |pid: u32| -> Option<u32> {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
         parent?.trim().parse().ok()
     };
     let mut brokers = holders.clone();
-    brokers
-        .retain(|pid, name| parent_of(*pid).and_then(|parent| holders.get(&parent)) != Some(name));
+    brokers.retain(|pid, id| parent_of(*pid).and_then(|parent| holders.get(&parent)) != Some(id));
     brokers
 }
 
@@ -378,7 +409,7 @@ mod tests {
 
     #[test]
     fn a_child_that_holds_the_same_socket_is_not_the_broker() {
-        let holder = |pid| (pid, "broker 1".to_owned());
+        let holder = |pid| (pid, 1);
         let parent = std::os::unix::process::parent_id();
         let child = std::process::id();
         assert_eq!(
@@ -406,15 +437,18 @@ mod tests {
     }
 
     #[test]
-    fn the_data_directory_holds_the_largest_written_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let segment = fs::File::create(dir.path().join("segment")).unwrap();
-        segment.set_len(1 << 40).unwrap();
-        let found = data_folder(std::process::id()).unwrap();
-        assert_eq!(found, dir.path().canonicalize().unwrap());
-        let (used, free) = disk_of(&found).unwrap();
-        assert!(used >= 0.0 && free > 0.0);
-        assert!(is_written("pos:\t0\nflags:\t0100002\n") && !is_written("flags:\t0100000\n"));
+    fn a_directory_counts_its_own_allocated_blocks() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = resolve_path(std::process::id(), &root.path().join("data"));
+        assert!(allocated_bytes(&dir).is_err());
+
+        let bytes: Vec<u8> = (0..1 << 16).map(|_| fastrand::u8(..)).collect();
+        fs::create_dir_all(dir.join("wal")).unwrap();
+        fs::write(dir.join("wal/segment"), &bytes).unwrap();
+        fs::write(root.path().join("neighbour"), &bytes).unwrap();
+        let sparse = fs::File::create(dir.join("index")).unwrap();
+        sparse.set_len(1 << 30).unwrap();
+        assert_eq!(allocated_bytes(&dir).unwrap() >> 16, 1);
     }
 
     #[test]

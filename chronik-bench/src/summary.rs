@@ -80,7 +80,8 @@ pub(crate) fn summarize(
         ..BenchResult::default()
     };
 
-    if measurement.end != EndReason::Running {
+    let ended_in_warmup = measurement.end == EndReason::Interrupted && result.time.window_s <= 0.0;
+    if measurement.end != EndReason::Running && !ended_in_warmup {
         result.audit = audit::audit(plan, measurement, &result);
     }
     result.verdict = verdict(&result, measurement);
@@ -247,17 +248,10 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
     }
 }
 
-/// Returns the number of messages due within the window, by integrating the profile in small steps.
+/// Returns the number of messages due within the window.
 fn due_messages(profile: &crate::pacer::Profile, measurement: &Measurement) -> f64 {
-    const STEP_NS: u64 = 10_000_000;
-    let mut due = 0.0;
-    let mut at_ns = measurement.window_start_ns;
-    while at_ns < measurement.window_end_ns {
-        let step_ns = STEP_NS.min(measurement.window_end_ns - at_ns);
-        due += profile.rate_at(at_ns + step_ns / 2) * step_ns as f64 / 1e9;
-        at_ns += step_ns;
-    }
-    due
+    profile.messages_within(measurement.window_end_ns as f64 / 1e9)
+        - profile.messages_within(measurement.window_start_ns as f64 / 1e9)
 }
 
 fn spread(measurement: &Measurement, is_reading: bool) -> RateSpread {

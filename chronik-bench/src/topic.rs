@@ -76,6 +76,10 @@ impl BrokerAddress {
 /// End offsets by topic and partition.
 pub(crate) type Offsets = BTreeMap<(String, i32), i64>;
 
+pub(crate) fn default_replication_factor(brokers: usize) -> u32 {
+    brokers.clamp(1, 3) as u32
+}
+
 impl Cluster {
     /// Connects to a broker, and fails within seconds if there is none at the address.
     pub(crate) fn connect(bootstrap: &str, client: &ClientSettings) -> Result<Self, BenchError> {
@@ -203,8 +207,8 @@ impl Cluster {
             return Ok(layout);
         }
 
-        let brokers = self.brokers()?.len() as u32;
-        let replicas = replication_factor.unwrap_or(brokers.clamp(1, 3));
+        let brokers = self.brokers()?.len();
+        let replicas = replication_factor.unwrap_or(default_replication_factor(brokers));
         let was_created = self.create_topic(name, partitions, replicas, configs)?;
         let expected = if was_created { Some(partitions) } else { None };
         Ok(TopicLayout {

@@ -26,7 +26,8 @@ fn valid_facts() -> Facts {
         acked_in_all: 150_000,
         offset_growth: Some(150_004),
         maybe_stored: 10,
-        lateness_p99_us: Some(400.0),
+        p50_error: error_ms([2.0, 2.1]),
+        p99_error: error_ms([4.0, 4.4]),
         achieved: Some(1.0),
         drift_us: 500.0,
         generator_cores: Some(0.5),
@@ -34,6 +35,13 @@ fn valid_facts() -> Facts {
         batch_messages_mean: Some(40.0),
         ..Facts::default()
     }
+}
+
+fn error_ms([adjusted, measured]: [f64; 2]) -> Option<LatencyError> {
+    Some(LatencyError {
+        measured_us: measured * 1e3,
+        adjusted_us: adjusted * 1e3,
+    })
 }
 
 /// Audits changed facts, and asserts that exactly the amber and red entries say what to do.
@@ -139,24 +147,75 @@ fn values_outside_the_histogram_range_are_caught() {
 }
 
 #[test]
-fn a_starved_generator_is_caught() {
-    assert_eq!(
-        failed_checks(|facts| facts.lateness_p99_us = Some(1_001.0)),
-        ["send lateness"]
-    );
-    assert_eq!(
-        failed_checks(|facts| facts.achieved = Some(0.98)),
-        ["target rate"]
-    );
+fn lateness_invalidates_a_run_only_above_five_percent_and_one_millisecond() {
+    for (case, p50, p99, is_valid) in [
+        ("a busy machine", [120.0, 121.5], [579.0, 582.0], true),
+        ("a fast cluster", [0.25, 0.5], [0.5, 1.5], true),
+        ("exactly 5 %", [100.0, 105.0], [200.0, 210.0], true),
+        ("just over 1 ms", [0.25, 0.5], [0.5, 1.51], false),
+        ("only the p50", [100.0, 105.1], [579.0, 582.0], false),
+        ("only the p99", [100.0, 100.0], [200.0, 210.1], false),
+        ("starved", [2.0, 300.0], [5.0, 900.0], false),
+    ] {
+        let failed = failed_checks(|facts| {
+            facts.p50_error = error_ms(p50);
+            facts.p99_error = error_ms(p99);
+        });
+        let expected: &[&str] = if is_valid { &[] } else { &[SEND_LATENESS] };
+        assert_eq!(failed, expected, "{case}");
+    }
+}
 
-    let change = |facts: &mut Facts| {
-        facts.achieved = Some(0.5);
-        facts.blocked = 7;
-    };
-    assert!(
-        failed_checks(change).is_empty(),
-        "a full queue is caused by the cluster"
-    );
+#[test]
+fn the_throughput_is_invalid_only_if_the_generator_changed_it_by_five_percent() {
+    for (case, achieved, noise, shifted, blocked, light) in [
+        ("on time", 0.995, 0.0, 0.0, 0, Light::Green),
+        ("slightly behind", 0.951, 0.0, 0.0, 0, Light::Amber),
+        ("behind", 0.949, 0.0, 0.0, 0, Light::Red),
+        ("a slow cluster", 0.5, 0.0, 0.0, 7, Light::Amber),
+        ("random arrivals", 0.92, 0.1, 0.0, 0, Light::Green),
+        ("random and behind", 0.8, 0.1, 0.0, 0, Light::Red),
+        ("a late warm-up", 1.0, 0.0, 0.049, 0, Light::Green),
+        ("a very late warm-up", 1.0, 0.0, 0.051, 0, Light::Red),
+        ("a late end", 0.97, 0.0, -0.03, 0, Light::Red),
+    ] {
+        let facts = Facts {
+            achieved: Some(achieved),
+            schedule_noise: noise,
+            shifted_share: shifted,
+            blocked,
+            ..valid_facts()
+        };
+        assert_eq!(generator::check_rate(&facts).light, light, "{case}");
+    }
+}
+
+#[test]
+fn a_closed_loop_may_pause_for_five_percent_of_its_window() {
+    for (paused_share, light) in [(0.05, Light::Green), (0.051, Light::Red)] {
+        let facts = Facts {
+            concurrency: Some(20),
+            paused_share,
+            ..valid_facts()
+        };
+        assert_eq!(generator::check_pauses(&facts).light, light);
+    }
+}
+
+#[test]
+fn only_a_busy_generator_is_told_to_lower_its_rate() {
+    for (cores_used, is_told) in [(0.05, false), (0.95, true)] {
+        let audit = audit_with(|facts| {
+            facts.p99_error = error_ms([5.0, 50.0]);
+            facts.generator_cores = Some(cores_used);
+        });
+        let line = audit.red().next().unwrap().describe();
+        assert_eq!(line.contains("lower --rate"), is_told, "{line}");
+    }
+}
+
+#[test]
+fn a_generator_without_cpu_headroom_warns() {
     assert_eq!(
         warned_checks(|facts| facts.generator_cores = Some(1.5)),
         ["generator CPU headroom"]
@@ -205,6 +264,7 @@ fn a_missed_rate_names_the_side_that_was_too_slow() {
 
 #[test]
 fn a_stepped_clock_is_caught() {
+    assert_eq!(warned_checks(|facts| facts.drift_us = 1e4), ["clock drift"]);
     assert_eq!(
         failed_checks(|facts| facts.drift_us = -1e6),
         ["clock drift"]

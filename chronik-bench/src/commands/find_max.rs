@@ -127,7 +127,6 @@ pub(crate) fn search(
     conclude(&search, output)?;
 
     let exit = match search.maximum_per_second {
-        None if exit == Exit::Interrupted => exit,
         Some(_) if !search.is_generator_bound => exit,
         _ => exit.worst(Exit::Inconclusive),
     };
@@ -435,7 +434,7 @@ mod tests {
     #[test]
     fn send_lateness_counts_only_against_a_missed_goal() {
         let slo: Slo = "errors=0".parse().unwrap();
-        let late = "audit: send lateness: p99 2000 us without backpressure (limit 1000)";
+        let late = "audit: send lateness: ack-response can be wrong by more than 5 % and 1 ms";
         let met = step(&result(0, &[late]), &slo, 100.0, Purpose::Search);
         assert!(met.meets_goal, "{:?}", met.reasons);
 

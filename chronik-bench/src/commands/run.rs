@@ -19,7 +19,7 @@ use crate::model::BenchResult;
 use crate::output::{self, Progress};
 use crate::plan::{Plan, Warmup};
 use crate::report;
-use crate::safety;
+use crate::safety::{self, Demand};
 use crate::sampling::HostRow;
 use crate::signals::Signals;
 use crate::slo::Slo;
@@ -97,8 +97,16 @@ fn run_sides<'a>(
     } else {
         1
     };
-    for side in alternate(sides.len(), arguments.repeat.unwrap_or(default)) {
-        sides[side].run(&arguments.output, signals)?;
+    let rounds = arguments.repeat.unwrap_or(default).max(1);
+    let reruns = if is_judged(arguments) {
+        arguments.reruns
+    } else {
+        0
+    };
+    let runs_max = rounds.saturating_mul(reruns.saturating_add(1));
+
+    for side in alternate(sides.len(), rounds) {
+        sides[side].run(&arguments.output, runs_max, signals)?;
         if is_interrupted(&sides) {
             break;
         }
@@ -153,9 +161,21 @@ impl<'a> Side<'a> {
         }
     }
 
-    /// Runs all parts of the load once, unless interrupted.
-    fn run(&mut self, output: &OutputArguments, signals: &Signals) -> Result<(), BenchError> {
-        for part in parts(&self.load)? {
+    /// Runs all parts of the load once, unless interrupted. The command may do that `runs_max` times.
+    fn run(
+        &mut self,
+        output: &OutputArguments,
+        runs_max: u32,
+        signals: &Signals,
+    ) -> Result<(), BenchError> {
+        let parts = parts(&self.load)?;
+        let demands: Vec<Demand> = parts
+            .iter()
+            .map(|part| Demand::estimate(&part.plan, runs_max))
+            .collect();
+
+        for mut part in parts {
+            part.plan.command_demands.clone_from(&demands);
             let output = OutputArguments {
                 name: part.name(&self.name),
                 ..output.clone()

@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
-use std::time::Duration;
 
 use chronik_check::history::Value;
 
@@ -15,6 +14,7 @@ use rdkafka::message::{BorrowedMessage, DeliveryResult};
 use rdkafka::producer::{BaseProducer, Producer, ProducerContext, PurgeConfig};
 
 use super::in_flight::InFlightLimit;
+use super::pauses::{POLL_SLICE, Pauses, overlap_us};
 use super::shared::Shared;
 use super::transaction::OpenTransaction;
 use super::verifier::VerifierEvent;
@@ -23,19 +23,24 @@ use crate::native::{self, PersistedStatus};
 use crate::recorder::{Recorder, Tag};
 use crate::workload::read_stamp;
 
-const POLL_SLICE: Duration = Duration::from_millis(20);
+/// Shorter pauses are normal in a closed loop, whose threads take turns with each other and with local brokers.
+const LONG_PAUSE_US: u64 = 100_000;
 /// Maximum number of polls after the load ends; purged messages are reported within them.
-const LAST_POLLS: u32 = 250;
+const LAST_POLLS: u32 = 500;
 /// Acknowledgements are sent to the verifier in batches of this size.
 const ACKED_BATCH: usize = 512;
 const LATENESS_BITS: u32 = 24;
-const LATENESS_MAX_US: u64 = (1 << LATENESS_BITS) - 1;
+/// The lowest bit of the lateness is used as a flag, so the lateness is rounded down to an even number.
+const BACKPRESSURE_BIT: u64 = 1;
+const LATENESS_MAX_US: u64 = (1 << LATENESS_BITS) - 1 - BACKPRESSURE_BIT;
 
 /// Intended send time and lateness, packed into a message's delivery opaque: 40 bits of microseconds are twelve days.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SendTimes {
     pub(crate) intended_us: u64,
     pub(crate) lateness_us: u64,
+    /// The message was late because of the cluster, and not because of the generator.
+    pub(crate) had_backpressure: bool,
 }
 
 /// The librdkafka callback context; it runs only on the poll thread.
@@ -52,6 +57,7 @@ struct PollerState {
     verifier: Option<SyncSender<VerifierEvent>>,
     acked: Vec<Value>,
     is_open_loop: bool,
+    pauses: Pauses,
 }
 
 thread_local! {
@@ -72,6 +78,7 @@ pub(crate) fn poll_loop(
         verifier,
         acked: Vec::new(),
         is_open_loop,
+        pauses: Pauses::default(),
     };
     POLLER_STATE.set(Some(state));
 
@@ -81,7 +88,7 @@ pub(crate) fn poll_loop(
     loop {
         producer.poll(POLL_SLICE);
         with_poller_state(|state| {
-            state.recorder.rotate(clock.now_ns());
+            state.advance_to(clock.now_ns());
             state.flush_acked(false);
         });
         if context.shared.is_purged() && !was_purged {
@@ -104,8 +111,8 @@ pub(crate) fn poll_loop(
 
 impl SendTimes {
     pub(crate) fn pack(self) -> usize {
-        let lateness = self.lateness_us.min(LATENESS_MAX_US);
-        ((self.intended_us << LATENESS_BITS) | lateness) as usize
+        let lateness = self.lateness_us.min(LATENESS_MAX_US) & !BACKPRESSURE_BIT;
+        ((self.intended_us << LATENESS_BITS) | lateness | u64::from(self.had_backpressure)) as usize
     }
 
     pub(crate) fn unpack(word: usize) -> Self {
@@ -113,6 +120,7 @@ impl SendTimes {
         Self {
             intended_us: word >> LATENESS_BITS,
             lateness_us: word & LATENESS_MAX_US,
+            had_backpressure: word & BACKPRESSURE_BIT != 0,
         }
     }
 
@@ -143,7 +151,7 @@ impl ProducerContext for Deliveries {
         let now_ns = self.shared.clock().now_ns();
         let times = SendTimes::unpack(word);
         with_poller_state(|state| {
-            state.recorder.rotate(now_ns);
+            state.advance_to(now_ns);
             match result {
                 Ok(message) => {
                     state.acknowledge(message, times, now_ns);
@@ -164,6 +172,17 @@ impl ProducerContext for Deliveries {
 }
 
 impl PollerState {
+    fn advance_to(&mut self, now_ns: u64) {
+        self.recorder.rotate(now_ns);
+        if let Some(pause) = self.pauses.observe(now_ns / 1_000)
+            && pause.end - pause.start >= LONG_PAUSE_US
+        {
+            let window = self.recorder.window();
+            let window_us = window.start_ns() / 1_000..window.end_ns() / 1_000;
+            self.recorder.counters().paused_us += overlap_us(&pause, &window_us);
+        }
+    }
+
     fn acknowledge(&mut self, message: &BorrowedMessage<'_>, times: SendTimes, now_ns: u64) {
         let intended_ns = times.intended_us * 1_000;
         let bytes = message.payload_len() as u64;
@@ -231,6 +250,8 @@ impl PollerState {
         let service_us = response_us.saturating_sub(times.lateness_us);
         if self.is_open_loop {
             self.recorder.record(Tag::AckResponse, phase, response_us);
+            let adjusted_us = self.adjusted_latency_us(times, now_ns / 1_000);
+            self.recorder.record(Tag::AckAdjusted, phase, adjusted_us);
         }
 
         self.recorder.record(Tag::AckService, phase, service_us);
@@ -243,6 +264,16 @@ impl PollerState {
         if times.is_saturated() {
             self.recorder.counters().saturated += 1;
         }
+    }
+
+    /// Returns the latency without the generator's delays in sending the message and in seeing its acknowledgement.
+    fn adjusted_latency_us(&self, times: SendTimes, now_us: u64) -> u64 {
+        let start_us = if times.had_backpressure {
+            times.intended_us
+        } else {
+            times.intended_us + times.lateness_us
+        };
+        now_us.saturating_sub(start_us) - self.pauses.delay_us(&(start_us..now_us))
     }
 
     /// Returns how much of the window a message that completes now spent in flight.
@@ -291,6 +322,7 @@ mod tests {
         let times = SendTimes {
             intended_us: 24 * 3_600 * 1_000_000,
             lateness_us: 16_000_000,
+            had_backpressure: true,
         };
         assert_eq!(SendTimes::unpack(times.pack()), times);
 

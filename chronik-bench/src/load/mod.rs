@@ -7,6 +7,7 @@ mod in_flight;
 mod measurement;
 mod monitor;
 mod operations;
+mod pauses;
 mod read_back;
 mod reader;
 mod round_trip;

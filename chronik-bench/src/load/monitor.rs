@@ -28,7 +28,7 @@ const PURGE_TIMEOUT_NS: u64 = 5_000_000_000;
 const FINISH_TIMEOUT_NS: u64 = 10_000_000_000;
 /// If consumers receive nothing for this long, no more records are expected: a leader failover is faster than this.
 const IDLE_TIMEOUT_NS: u64 = 30_000_000_000;
-const WARMUP_MAX_NS: u64 = 120_000_000_000;
+const WARMUP_MAX_NS: u64 = Warmup::Auto.longest().as_nanos() as u64;
 /// The rate is steady when this many consecutive seconds vary by less than the limit below.
 const STEADY_SECONDS: usize = 5;
 const STEADY_VARIATION: f64 = 0.05;

@@ -68,6 +68,7 @@ impl RoundTripper {
         let times = SendTimes {
             intended_us: sent_ns / 1_000,
             lateness_us: 0,
+            had_backpressure: false,
         };
         let mut record = self.records.next_record(&self.topic, &header);
         record.partition = Some(self.partition);

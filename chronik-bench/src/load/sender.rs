@@ -155,8 +155,9 @@ impl Sender {
         while due_ns < end_ns {
             let phase = self.shared.window.phase_of(due_ns);
             self.recorder.counters().unsent += u64::from(phase == Phase::Window);
-            self.recorder
-                .record(Tag::AckResponse, phase, (now_ns - due_ns) / 1_000);
+            for tag in [Tag::AckResponse, Tag::AckAdjusted] {
+                self.recorder.record(tag, phase, (now_ns - due_ns) / 1_000);
+            }
             due_ns = schedule.next_ns();
         }
     }
@@ -191,6 +192,7 @@ impl Sender {
             let times = SendTimes {
                 intended_us: slot.intended_ns / 1_000,
                 lateness_us,
+                had_backpressure: slot.intended_ns < progress.backpressure_until_ns,
             };
             record.delivery_opaque = times.pack();
 
@@ -229,6 +231,10 @@ impl Sender {
         if self.schedule.is_some() && slot.intended_ns >= progress.backpressure_until_ns {
             let lateness_us = actual_ns.saturating_sub(slot.intended_ns) / 1_000;
             self.recorder.record(Tag::Lateness, phase, lateness_us);
+
+            let is_sent_inside = self.shared.window.contains(actual_ns);
+            self.recorder.counters().shifted_into_window +=
+                i64::from(is_sent_inside) - i64::from(phase == Phase::Window);
         }
     }
 

@@ -219,10 +219,10 @@ fn assert_blocked(arguments: &str) {
     assert!(omitted_s >= 4_000.0, "{omitted_s} s are omitted");
     assert!(measurement.totals.blocked > 0);
 
-    // The messages that were not blocked are still audited. On a starved machine, there may be none.
-    if result.latency_us.by_tag.contains_key("lateness") {
-        assert_ne!(light_of(&result, "send lateness"), Light::Skipped);
-    }
+    // The cluster has caused that wait, so the audit does not deduct it as the generator's.
+    let kept_s = sum_s(&measurement, Tag::AckAdjusted);
+    assert!(kept_s >= 2_000.0, "{kept_s} s are the cluster's");
+    assert_ne!(light_of(&result, "send lateness"), Light::Skipped);
 }
 
 fn light_of(result: &BenchResult, name: &str) -> Light {

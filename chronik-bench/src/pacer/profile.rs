@@ -76,6 +76,28 @@ impl Profile {
         as_ns(begin_seconds + left / last_rate)
     }
 
+    /// Returns the number of messages that are due in the first `seconds`.
+    pub(crate) fn messages_within(&self, seconds: f64) -> f64 {
+        let mut left = seconds;
+        let mut messages = 0.0;
+        if self.repeats {
+            let (round_messages, round_seconds) = self.round();
+            let rounds = (seconds / round_seconds).floor();
+            messages = rounds * round_messages;
+            left -= rounds * round_seconds;
+        }
+
+        let mut rate = 0.0;
+        for segment in &self.segments {
+            let spent = left.min(segment.seconds);
+            let rise = (segment.end_rate - segment.start_rate) * spent / segment.seconds;
+            rate = segment.start_rate + rise;
+            messages += spent * f64::midpoint(segment.start_rate, rate);
+            left -= spent;
+        }
+        messages + left * rate
+    }
+
     /// The rate at an instant, for reports.
     pub(crate) fn rate_at(&self, time_ns: u64) -> f64 {
         let mut seconds = time_ns as f64 / NS_PER_SECOND;
@@ -270,6 +292,11 @@ mod tests {
             positions.sort_by(f64::total_cmp);
             let times: Vec<u64> = positions.iter().map(|at| profile.time_ns_of(*at)).collect();
             prop_assert!(times.is_sorted());
+
+            for (position, time_ns) in positions.iter().zip(times) {
+                let due = profile.messages_within(time_ns as f64 / NS_PER_SECOND);
+                prop_assert!((due - position).abs() < 0.1, "{due} at {position}");
+            }
         }
     }
 }

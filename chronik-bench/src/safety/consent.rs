@@ -1,15 +1,16 @@
-//! Asks for consent before a load disturbs applications, by writing into their topics or by saturating their cluster.
+//! Asks for consent before a load disturbs applications, by writing into their topics or by burdening their cluster.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chronik_context::{is_loopback, prompt};
 
+use super::demand::{Demand, describe_excess};
 use super::{Broker, Owner};
 use crate::error::BenchError;
 use crate::load::{SampledRecords, sample_records};
 use crate::plan::Plan;
-use crate::topic::{Cluster, TopicLayout};
+use crate::topic::{Cluster, TopicLayout, default_replication_factor};
 use crate::workload::KeySpec;
 
 /// The bootstrap addresses for which the user has answered the prompt, so that a suite or a search asks only once.
@@ -21,13 +22,13 @@ pub(crate) fn ask_user(question: &str) -> bool {
     answer.eq_ignore_ascii_case("y") || answer.eq_ignore_ascii_case("yes")
 }
 
-/// Fails if the load has no rate limit, a broker is not on loopback, and the user does not agree. The advertised
+/// Fails if the command's loads are large, a broker is not on loopback, and the user does not agree. The advertised
 /// addresses count too, because a local bootstrap address may be a tunnel.
-pub(super) fn require_rate_consent(plan: &Plan, brokers: &[Broker]) -> Result<(), BenchError> {
+pub(super) fn require_load_consent(plan: &Plan, brokers: &[Broker]) -> Result<(), BenchError> {
     let has_consent = plan.safety.yes
         || plan.safety.confirm.is_some()
         || lock_approved().contains(&plan.bootstrap);
-    if has_consent || plan.has_rate_limit() {
+    if has_consent {
         return Ok(());
     }
 
@@ -37,12 +38,19 @@ pub(super) fn require_rate_consent(plan: &Plan, brokers: &[Broker]) -> Result<()
         return Ok(());
     };
 
+    let replicas = default_replication_factor(brokers.len());
+    let excess = describe_excess(&plan.command_demands, replicas)
+        .or_else(|| describe_excess(&[Demand::estimate(plan, 1)], replicas));
+    let Some(excess) = excess else {
+        return Ok(());
+    };
+
     let danger = format!(
-        "this load has no rate limit, so it will slow down every application of the cluster at {remote}"
+        "this command will {excess}, which can slow down every application of the cluster at {remote}"
     );
     if !ask_user(&format!("warning: {danger}. Continue?")) {
         return Err(BenchError::Usage(format!(
-            "{danger}; add --yes to accept that, or run a load with a fixed --rate"
+            "{danger}; add --yes to accept that, or run a smaller load with a fixed --rate"
         )));
     }
     lock_approved().insert(plan.bootstrap.clone());

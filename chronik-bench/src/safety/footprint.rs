@@ -1,6 +1,7 @@
 //! What one command has created on one cluster, from its first load until the cleanup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ pub(super) struct Footprint {
     is_disposable: bool,
     heartbeat: Option<PeriodicTask>,
     guards: Vec<PeriodicTask>,
+    log_dirs: BTreeMap<i32, Vec<PathBuf>>,
 }
 
 impl Footprint {
@@ -46,7 +48,12 @@ impl Footprint {
             is_disposable: plan.has_disposable_cluster,
             heartbeat: None,
             guards: Vec::new(),
+            log_dirs: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn log_dirs(&self, broker_id: i32) -> Vec<PathBuf> {
+        self.log_dirs.get(&broker_id).cloned().unwrap_or_default()
     }
 
     /// Checks that the load may run, and creates its topics.
@@ -96,7 +103,7 @@ impl Footprint {
         let cluster = cluster.clone();
         let (brokers, guards) = signals.run_interruptible(move || {
             let brokers = list_brokers(&cluster, &plan.client)?;
-            consent::require_rate_consent(&plan, &brokers)?;
+            consent::require_load_consent(&plan, &brokers)?;
 
             let min_free_percent = if plan.mode == Mode::Consume {
                 0
@@ -112,6 +119,9 @@ impl Footprint {
             Ok((brokers, guards))
         })?;
 
+        for (broker, guard) in brokers.iter().zip(&guards) {
+            self.log_dirs.insert(broker.id, guard.log_dirs().to_vec());
+        }
         self.brokers = brokers;
         self.guards = guards
             .into_iter()

@@ -1,6 +1,8 @@
 //! Watches every broker during a load, and stops the load when a disk is nearly full or an address has passed to
 //! another cluster.
 
+use std::path::PathBuf;
+
 use bytesize::ByteSize;
 use kafka_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 
@@ -17,6 +19,7 @@ pub(super) struct BrokerGuard {
     has_warned: bool,
     /// The broker has refused the request. Repeating it would only fill its audit log.
     is_refused: bool,
+    log_dirs: Vec<PathBuf>,
 }
 
 impl BrokerGuard {
@@ -27,7 +30,12 @@ impl BrokerGuard {
             connection: None,
             has_warned: false,
             is_refused: false,
+            log_dirs: Vec::new(),
         }
+    }
+
+    pub(super) fn log_dirs(&self) -> &[PathBuf] {
+        &self.log_dirs
     }
 
     /// Each broker has its own thread, so that one that hangs does not delay the checks of the others.
@@ -54,6 +62,7 @@ impl BrokerGuard {
                 return Ok(());
             }
         };
+        self.log_dirs = dirs.iter().map(|dir| dir.log_dir.as_str().into()).collect();
         if dirs.iter().all(|dir| dir.total_bytes <= 0) {
             self.warn_once("it does not report its free space, as Kafka does from version 3.3");
         }

@@ -5,6 +5,7 @@
 
 mod broker;
 mod consent;
+mod demand;
 mod footprint;
 mod guard;
 mod owner;
@@ -13,10 +14,12 @@ pub(crate) mod removal;
 mod topic_guard;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub(crate) use broker::Broker;
 pub(crate) use consent::ask_user;
+pub(crate) use demand::Demand;
 use footprint::Footprint;
 pub(crate) use owner::Owner;
 
@@ -55,6 +58,14 @@ pub(crate) fn prepare_load(
     let layouts = footprint.prepare_load(plan, cluster, signals);
     lock_footprints().insert(plan.bootstrap.clone(), footprint);
     layouts
+}
+
+/// Returns the log directories that a broker has reported to [`prepare_load`].
+pub(crate) fn log_dirs(plan: &Plan, broker_id: i32) -> Vec<PathBuf> {
+    match lock_footprints().get(&plan.bootstrap) {
+        Some(footprint) => footprint.log_dirs(broker_id),
+        None => Vec::new(),
+    }
 }
 
 /// Removes the temporary topics and the groups of all loads so far. Only a signal that arrives meanwhile stops it.

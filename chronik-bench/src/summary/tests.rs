@@ -54,7 +54,7 @@ fn measurement() -> Measurement {
         recorder.counters().intended +=
             u64::from(phase == crate::measurement_window::Phase::Window);
         let latency_us = (now_ns - intended_ns) / 1_000;
-        for tag in [Tag::AckResponse, Tag::AckService] {
+        for tag in [Tag::AckResponse, Tag::AckAdjusted, Tag::AckService] {
             recorder.record(tag, phase, latency_us);
         }
         recorder.record(Tag::Lateness, phase, 0);
@@ -82,13 +82,17 @@ fn measurement() -> Measurement {
 }
 
 fn result() -> BenchResult {
+    result_of(&measurement())
+}
+
+fn result_of(measurement: &Measurement) -> BenchResult {
     let label = Label {
         name: "exact",
         software: None,
         cluster_id: None,
         calibration: None,
     };
-    summarize(&plan(), &[], &measurement(), &label)
+    summarize(&plan(), &[], measurement, &label)
 }
 
 #[test]
@@ -137,6 +141,32 @@ fn such_a_run_is_valid_and_one_second_more_in_the_divisor_is_not() {
     assert_eq!(law(&spoiled), Light::Red);
     assert_eq!(spoiled.verdict.exit, Some(Exit::Invalid));
     assert_eq!(spoiled.verdict.code, 6);
+}
+
+#[test]
+fn late_sends_that_hardly_move_the_percentiles_leave_a_run_valid() {
+    let mut busy = measurement();
+    busy.window.record_many(Tag::Lateness, 3_000, 500);
+    busy.window.record_many(Tag::AckAdjusted, 579_000, 500);
+    busy.window.record_many(Tag::AckResponse, 582_000, 500);
+    let verdict = result_of(&busy).verdict;
+    assert_eq!(verdict.code, 0, "{:?}", verdict.reasons);
+}
+
+#[test]
+fn an_interrupted_run_is_interrupted_whatever_its_audit_says() {
+    let mut interrupted = measurement();
+    interrupted.end = EndReason::Interrupted;
+    interrupted.totals.clamped = 1;
+    let result = result_of(&interrupted);
+    assert_eq!(result.audit.red().count(), 1);
+    assert_eq!(result.verdict.code, 130);
+
+    let in_warmup = Measurement {
+        end: EndReason::Interrupted,
+        ..Measurement::default()
+    };
+    assert_eq!(result_of(&in_warmup).audit.red().count(), 0);
 }
 
 #[test]

@@ -58,6 +58,21 @@ pub(crate) struct Keys {
     lines: Option<Arc<[Box<[u8]>]>>,
 }
 
+impl KeySpec {
+    pub(crate) fn mean_bytes(&self) -> f64 {
+        match self {
+            Self::None | Self::RoundRobin => 0.0,
+            Self::Sequence | Self::Random { .. } | Self::Zipf { .. } | Self::Hot { .. } => {
+                size_of::<u64>() as f64
+            }
+            Self::File(file) => {
+                let total: usize = file.lines.iter().map(|line| line.len()).sum();
+                total as f64 / file.lines.len() as f64
+            }
+        }
+    }
+}
+
 impl Keys {
     pub(crate) fn new(spec: &KeySpec, seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);

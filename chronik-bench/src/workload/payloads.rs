@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
-use chronik_check::header::body_hash;
+use chronik_check::header::{HEADER_LEN, body_hash};
 use serde::Deserialize;
 
 use super::stamp::{STAMP_HEADER, content_hash};
@@ -111,6 +111,20 @@ impl Payloads {
 
     pub(crate) fn count(&self) -> usize {
         self.records.len()
+    }
+
+    /// Includes the key, the headers, and the header that the tool adds.
+    pub(crate) fn mean_record_bytes(&self) -> f64 {
+        let mut total = 0;
+        for record in &self.records {
+            total += HEADER_LEN;
+            total += record.key.as_ref().map_or(0, Vec::len);
+            total += record.value.as_ref().map_or(0, Vec::len);
+            for (name, value) in &record.headers {
+                total += name.len() + value.as_ref().map_or(0, Vec::len);
+            }
+        }
+        total as f64 / self.count() as f64
     }
 
     /// At least 1, because a rate in bytes is divided by it.

@@ -28,6 +28,7 @@ use tampering_proxy::Tampering;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 const INTERRUPTED: i32 = 130;
 const INTEGRITY: i32 = 5;
+const INVALID: i32 = 6;
 const USAGE: i32 = 2;
 
 impl TestCluster {
@@ -188,6 +189,66 @@ fn an_interrupt_leaves_a_report_marked_incomplete() {
     waiting.await_handlers();
     waiting.signal(Signal::INT);
     assert_eq!(waiting.end(), INTERRUPTED, "{}", waiting.log());
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "full: runs four loads"]
+fn a_starved_generator_is_invalid_unless_the_run_is_interrupted() {
+    let cluster = TestCluster::start();
+    for (arguments, finding) in [
+        ("--rate 200", "send lateness"),
+        // The backlog fills the queue, which must not shift the blame to the cluster.
+        ("--rate 200 --max-outstanding 50", "send lateness"),
+        ("--concurrency 2", "generator pauses"),
+    ] {
+        let mut load = cluster.load(&format!("{arguments} --warmup 1s --duration 10s"));
+        starve_generator(&load);
+        load.end_with(INVALID);
+        assert_red(&load, finding);
+    }
+
+    let mut load = cluster.load("--rate 200 --warmup 1s --duration 10m");
+    starve_generator(&load);
+    load.await_rows(load.read("intervals.ndjson").lines().count() + 5);
+    load.signal(Signal::INT);
+    assert_eq!(load.end_with(INTERRUPTED)["verdict"]["code"], INTERRUPTED);
+    assert_red(&load, "send lateness");
+    cluster.finish();
+}
+
+/// The pause is what is tested: the generator gets no CPU for three seconds of its window.
+fn starve_generator(load: &Load) {
+    load.await_window();
+    load.signal(Signal::STOP);
+    thread::sleep(Duration::from_secs(3));
+    load.signal(Signal::CONT);
+}
+
+fn assert_red(load: &Load, finding: &str) {
+    let log = load.log();
+    assert!(log.contains(&format!("RED     {finding}")), "{log}");
+}
+
+#[test]
+fn the_disk_usage_of_a_broker_is_that_of_its_directory() {
+    let cluster = TestCluster::start();
+    let mut load = cluster.load("--partitions 1 --warmup 0s --messages 1k --keep");
+    load.end_with(0);
+
+    let hosts = load.read("hosts.ndjson");
+    let used = hosts
+        .lines()
+        .rev()
+        .find_map(|line| serde_json::from_str::<Value>(line).unwrap()["disk_used_bytes"].as_f64());
+    let used = used.unwrap_or_else(|| panic!("{hosts}"));
+
+    let usage = drive("du", Command::new("du").arg("-sk").arg(cluster.dir()));
+    let kibibytes: f64 = usage.split_whitespace().next().unwrap().parse().unwrap();
+    assert!(
+        used > 0.0 && used <= kibibytes * 1024.0,
+        "{used} of {usage}"
+    );
     cluster.finish();
 }
 

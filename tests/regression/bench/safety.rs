@@ -175,13 +175,27 @@ fn no_command_leaves_anything_behind() {
 }
 
 #[test]
-fn a_full_disk_and_an_unlimited_rate_are_refused() {
+fn a_full_disk_and_a_large_load_are_refused() {
     let cluster = TestCluster::start();
     check_disk_guard(&cluster);
 
     // This spelling leads to loopback, but the tool takes it for a host name.
     let remote = cluster.bootstrap().replace("127.0.0.1", "127.1");
-    for command in ["run", "find-max --slo errors=0", "suite builtin:smoke"] {
+    let suite = cluster.dir().join("suite.toml");
+    let definition = "name = 's'\nabout = ''\nworkloads = [\
+                      { name = 'first', arguments = '--rate 1 --partitions 60' }, \
+                      { name = 'second', arguments = '--rate 1 --partitions 60' }]";
+    fs::write(&suite, definition).unwrap();
+
+    for command in [
+        "run",
+        "run --rate 1 --topics 40",
+        "run --rate 100 --duration 1d",
+        "run --rate 100 --repeat 1000",
+        "find-max --slo errors=0",
+        "suite builtin:smoke",
+        &format!("suite {}", suite.display()),
+    ] {
         let mut refused = Load::subcommand(
             cluster.dir(),
             &format!("{command} -b {remote} --min-free-disk 0"),
@@ -191,13 +205,11 @@ fn a_full_disk_and_an_unlimited_rate_are_refused() {
         assert_nothing_is_left(&cluster, &refused);
     }
 
-    let mut allowed = Load::start(
-        cluster.dir(),
-        &remote,
-        "--yes --partitions 1 --warmup 0s --messages 5",
-    );
-    allowed.end();
-    assert_eq!(allowed.result()["complete"], true);
+    for arguments in [SHORT, "--yes --partitions 1 --warmup 0s --duration 100ms"] {
+        let mut allowed = Load::start(cluster.dir(), &remote, arguments);
+        allowed.end();
+        assert_eq!(allowed.result()["complete"], true);
+    }
     cluster.finish();
 }
 

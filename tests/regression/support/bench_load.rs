@@ -20,7 +20,8 @@ const ROW_TIMEOUT: Duration = Duration::from_secs(60);
 const INVALID: i32 = 6;
 /// Audit failures that a busy machine, or one that adjusts its clock, can cause in the generator and its measurements. No
 /// others may invalidate a run here.
-const TOLERATED_AUDITS: [&str; 4] = [
+const TOLERATED_AUDITS: [&str; 5] = [
+    "audit: generator pauses",
     "audit: clock drift",
     "audit: send lateness",
     "audit: target rate",
@@ -143,7 +144,7 @@ impl Load {
         };
         let result = self.result();
         assert_valid(&result);
-        if code == INVALID && expected != INVALID {
+        if code == INVALID && expected < INVALID {
             assert_tolerated(&result);
             return result;
         }

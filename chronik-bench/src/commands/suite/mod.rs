@@ -31,7 +31,7 @@ use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::output;
 use crate::plan::Plan;
-use crate::safety;
+use crate::safety::{self, Demand};
 use crate::sampling::sync_count_in;
 use crate::signals::Signals;
 use crate::store::{read_json, write_json};
@@ -186,6 +186,7 @@ impl Session<'_> {
             Err(BenchError::Interrupted) => return Ok(Exit::Interrupted),
             started => started?,
         };
+        let demands = self.estimate_demands(target, &running)?;
         let mut exit = Exit::Pass;
         let workloads = self.state.suite.workloads.clone();
         let mut used_topics = BTreeSet::new();
@@ -195,6 +196,7 @@ impl Session<'_> {
             let mut load = self.read_load(workload, &running)?;
             topics.assign_topic(&mut load, number);
             for mut part in workload.parts(&load)? {
+                part.plan.command_demands.clone_from(&demands);
                 part.plan.has_disposable_cluster = running.cluster.is_some();
                 part.plan.client = part.plan.client.with_user(running.properties.clone());
                 let key = Key::new(&part.name(&workload.name), &target.name, round);
@@ -231,6 +233,36 @@ impl Session<'_> {
 
         running.end(&self.dir.join("logs"))?;
         Ok(exit)
+    }
+
+    /// Returns what all rounds will ask of a target.
+    fn estimate_demands(
+        &self,
+        target: &Target,
+        running: &RunningTarget,
+    ) -> Result<Vec<Demand>, BenchError> {
+        let mut demands = Vec::new();
+        let mut topics = SuiteTopics::new();
+        let numbered = self.state.suite.workloads.iter().enumerate();
+        for (number, workload) in numbered.filter(|(_, workload)| target.runs(workload)) {
+            let mut load = self.read_load(workload, running)?;
+            topics.assign_topic(&mut load, number);
+            for mut part in workload.parts(&load)? {
+                part.plan.is_search = workload.sustain.is_some();
+                self.scale_plan(&mut part.plan);
+                demands.push(Demand::estimate(&part.plan, self.state.rounds));
+            }
+        }
+        Ok(demands)
+    }
+
+    /// Applies `--speed` and `--scale`.
+    fn scale_plan(&self, plan: &mut Plan) {
+        plan.speed_up(self.state.speed);
+        plan.duration = plan.duration.mul_f64(self.state.scale);
+        plan.messages = plan
+            .messages
+            .map(|messages| (messages as f64 * self.state.scale).ceil() as u64);
     }
 
     /// Completes the arguments of a workload. Consent comes only from the command line, never from a suite's file.
@@ -272,11 +304,7 @@ impl Session<'_> {
     ) -> Result<Exit, BenchError> {
         let warms_up = workload.warms_up;
         output::note(&format!("-- {key}"));
-        plan.speed_up(self.state.speed);
-        plan.duration = plan.duration.mul_f64(self.state.scale);
-        plan.messages = plan
-            .messages
-            .map(|messages| (messages as f64 * self.state.scale).ceil() as u64);
+        self.scale_plan(&mut plan);
 
         let output = OutputArguments {
             name: key.to_string(),
