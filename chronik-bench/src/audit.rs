@@ -29,6 +29,10 @@ const REPORT_BUG: &str =
 
 /// Name of the entry for how much the generator's own delays have added to the latencies.
 pub(crate) const SEND_LATENESS: &str = "send lateness";
+/// Name of the entry for the time in which the generator did not run.
+const GENERATOR_PAUSES: &str = "generator pauses";
+/// The entries about errors that can only make a cluster look slower than it is.
+pub(crate) const GENERATOR_DELAYS: [&str; 2] = [SEND_LATENESS, GENERATOR_PAUSES];
 
 /// All checks of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -138,8 +142,11 @@ pub(crate) struct Facts {
     pub(crate) shifted_share: f64,
     /// The share by which the schedule itself may be below the target rate.
     pub(crate) schedule_noise: f64,
-    /// The share of the window that a producer has spent in long pauses, on average.
+    /// The share of the window that the generator has lost in long pauses.
     pub(crate) paused_share: f64,
+    /// The share of the schedule that was not sent because of a full queue or a commit.
+    pub(crate) unsent_share: f64,
+    pub(crate) has_transactions: bool,
     pub(crate) producers: u32,
     pub(crate) achieved: Option<f64>,
     pub(crate) blocked: u64,
@@ -167,7 +174,9 @@ pub(crate) fn audit(plan: &Plan, measurement: &Measurement, result: &BenchResult
 fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts {
     let totals = &measurement.totals;
     let service = measurement.window.get(Tag::AckService);
-    let producer_us = result.time.window_s * 1e6 * f64::from(plan.producers);
+    let achieved = result.throughput.achieved_of_target.unwrap_or(0.0);
+    let share_of_one_message = achieved / totals.intended.max(1) as f64;
+
     Facts {
         is_open_loop: plan.is_open_loop(),
         is_complete: result.complete,
@@ -226,8 +235,10 @@ fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts 
         p50_error: latency_error(measurement, 0.5),
         p99_error: latency_error(measurement, 0.99),
         shifted_share: totals.shifted_into_window as f64 / totals.intended.max(1) as f64,
-        schedule_noise: schedule_noise(plan, totals.intended, result),
-        paused_share: totals.paused_us as f64 / producer_us.max(1.0),
+        schedule_noise: schedule_noise(plan, share_of_one_message),
+        paused_share: measurement.paused_us as f64 / (result.time.window_s * 1e6).max(1.0),
+        unsent_share: totals.unsent as f64 * share_of_one_message,
+        has_transactions: totals.transactions > 0,
         producers: plan.producers,
         achieved: result.throughput.achieved_of_target,
         blocked: totals.blocked,
@@ -252,20 +263,20 @@ fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts 
 fn latency_error(measurement: &Measurement, quantile: f64) -> Option<LatencyError> {
     let measured = measurement.window.get(Tag::AckResponse)?;
     let adjusted = measurement.window.get(Tag::AckAdjusted)?;
+    let end_to_end = measurement.window.get(Tag::EndToEnd);
     Some(LatencyError {
         measured_us: measured.value_at_quantile(quantile) as f64,
         adjusted_us: adjusted.value_at_quantile(quantile) as f64,
+        end_to_end_us: end_to_end.map(|latencies| latencies.value_at_quantile(quantile) as f64),
     })
 }
 
 /// A uniform schedule is rounded to whole messages. A random one is allowed three standard deviations.
-fn schedule_noise(plan: &Plan, sent: u64, result: &BenchResult) -> f64 {
+fn schedule_noise(plan: &Plan, share_of_one_message: f64) -> f64 {
     let Drive::Open { arrival, .. } = plan.drive else {
         return 0.0;
     };
 
-    let achieved = result.throughput.achieved_of_target.unwrap_or(0.0);
-    let share_of_one_message = achieved / sent.max(1) as f64;
     match arrival {
         Arrival::Uniform => share_of_one_message,
         Arrival::Poisson => 3.0 * share_of_one_message.sqrt(),

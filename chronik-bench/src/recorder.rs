@@ -91,8 +91,6 @@ pub(crate) struct Counters {
     pub(crate) blocked: u64,
     /// Messages that the generator's lateness has moved into the window, minus those that it has moved out.
     pub(crate) shifted_into_window: i64,
-    /// Time within the window that poll threads have spent in long pauses.
-    pub(crate) paused_us: u64,
     /// Latenesses too long for the 24 bits that carry them.
     pub(crate) saturated: u64,
     pub(crate) transactions: u64,
@@ -243,7 +241,6 @@ impl Counters {
             clamped,
             blocked,
             shifted_into_window,
-            paused_us,
             saturated,
             transactions,
             markers,
@@ -274,7 +271,6 @@ impl Counters {
         self.clamped += clamped;
         self.blocked += blocked;
         self.shifted_into_window += shifted_into_window;
-        self.paused_us += paused_us;
         self.saturated += saturated;
         self.transactions += transactions;
         self.markers += markers;

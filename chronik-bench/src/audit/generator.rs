@@ -1,6 +1,9 @@
 //! Audit entries that say by how much the generator itself may have changed the p50, the p99 and the throughput.
 
-use super::{ERROR_MAX, Entry, Facts, GENERATOR_CPU_AMBER, Light, SEND_LATENESS, entry, red_if};
+use super::{
+    ERROR_MAX, Entry, Facts, GENERATOR_CPU_AMBER, GENERATOR_PAUSES, Light, SEND_LATENESS, amber_if,
+    entry, red_if,
+};
 use crate::units::latency;
 
 /// Timers and schedulers cause smaller errors on every machine.
@@ -12,9 +15,22 @@ const SHORTFALL_AMBER: f64 = 0.01;
 pub(crate) struct LatencyError {
     pub(super) measured_us: f64,
     pub(super) adjusted_us: f64,
+    /// The same percentile of the end-to-end latency, if the run measures it.
+    pub(super) end_to_end_us: Option<f64>,
 }
 
 impl LatencyError {
+    /// Returns the error of the latency that the run is about. A consumer does not know how late a record was sent, so
+    /// the end-to-end latency is taken to include the same delay as the acknowledgement.
+    fn for_headline(self) -> Self {
+        let measured_us = self.end_to_end_us.unwrap_or(self.measured_us);
+        Self {
+            measured_us,
+            adjusted_us: measured_us - self.added_us().min(measured_us),
+            ..self
+        }
+    }
+
     fn added_us(self) -> f64 {
         (self.measured_us - self.adjusted_us).max(0.0)
     }
@@ -40,18 +56,29 @@ pub(super) fn check_lateness(facts: &Facts) -> Entry {
         return entry(name, Light::Skipped, reason.to_owned());
     };
 
+    let is_ack_wrong = p50.is_too_large() || p99.is_too_large();
+    let p50 = p50.for_headline();
+    let p99 = p99.for_headline();
+    let has_consumers = p50.end_to_end_us.is_some();
+    let headline = if has_consumers { "e2e" } else { "ack-response" };
+
     let mut detail = format!(
-        "the generator may have raised the p50 by {} and the p99 by {}",
+        "the generator may have raised the p50 of {headline} by {} and the p99 by {}",
         p50.describe(),
         p99.describe()
     );
-    let is_red = p50.is_too_large() || p99.is_too_large();
-    if !is_red {
-        let percent = throughput_error(facts) * 100.0;
-        detail.push_str(&format!(", and changed the throughput by {percent:.1} %"));
+    if has_consumers {
+        detail.push_str("; delays in its consumers were not measured");
     }
-    entry(name, red_if(is_red), detail).explain(
-        "ack-response can be wrong by more than 5 % and 1 ms",
+
+    if p50.is_too_large() || p99.is_too_large() {
+        return entry(name, Light::Red, detail).explain(
+            "the latency can be wrong by more than 5 % and 1 ms",
+            advise(facts),
+        );
+    }
+    entry(name, amber_if(is_ack_wrong), detail).explain(
+        "e2e is valid, but ack-response can be wrong by more than 5 % and 1 ms",
         advise(facts),
     )
 }
@@ -78,7 +105,7 @@ pub(super) fn check_rate(facts: &Facts) -> Entry {
         Light::Green
     };
 
-    if light == Light::Amber && facts.blocked > 0 {
+    if light == Light::Amber && facts.unsent_share > error {
         return entry(name, light, detail).explain(
             "the cluster did not keep up with --rate",
             "lower --rate; `chronik-bench find-max` finds the highest rate that the cluster sustains",
@@ -87,22 +114,30 @@ pub(super) fn check_rate(facts: &Facts) -> Entry {
     entry(name, light, detail).explain("the generator did not keep up with --rate", advise(facts))
 }
 
-/// A closed loop has no schedule to be late for, and never makes up for the time in which it did not run.
+/// Only producers that never wait for the cluster make up for a pause, and [`check_lateness`] measures what that costs.
 pub(super) fn check_pauses(facts: &Facts) -> Entry {
-    let name = "generator pauses";
-    if facts.concurrency.is_none() {
-        let reason = "not a closed loop of producers";
-        return entry(name, Light::Skipped, reason.to_owned());
+    let name = GENERATOR_PAUSES;
+    let has_lateness = facts.p99_error.is_some();
+    if has_lateness && facts.blocked == 0 && !facts.has_transactions {
+        return entry(name, Light::Skipped, format!("included in {SEND_LATENESS}"));
     }
 
-    let detail = format!(
+    let mut detail = format!(
         "long pauses of the generator took {:.1} % of the window",
         facts.paused_share * 100.0
     );
-    entry(name, red_if(facts.paused_share > ERROR_MAX), detail).explain(
-        "the throughput can be wrong by more than 5 %",
-        advise(facts),
-    )
+    if !has_lateness {
+        detail.push_str("; their effect on the latency was not measured");
+    }
+
+    // On a schedule, pauses that take a hundredth of the time delay enough operations to decide the p99.
+    let share_max = if facts.is_open_loop && !has_lateness {
+        0.01
+    } else {
+        ERROR_MAX
+    };
+    entry(name, red_if(facts.paused_share > share_max), detail)
+        .explain("the figures can be wrong by more than 5 %", advise(facts))
 }
 
 /// Returns the share of the schedule that was not sent.
@@ -111,11 +146,9 @@ fn shortfall(facts: &Facts) -> f64 {
 }
 
 fn throughput_error(facts: &Facts) -> f64 {
-    // If sends were blocked, the cluster caused the shortfall, and the SLO judges it.
-    if facts.blocked > 0 {
-        return facts.shifted_share.abs();
-    }
-    (facts.shifted_share - shortfall(facts)).abs()
+    // The SLO judges the part of the shortfall that the cluster has caused.
+    let own_shortfall = (shortfall(facts) - facts.unsent_share).max(0.0);
+    (facts.shifted_share - own_shortfall).abs()
 }
 
 /// A lighter load helps only a generator that is busy with its own work.
@@ -124,6 +157,6 @@ fn advise(facts: &Facts) -> &'static str {
     if facts.generator_cores.unwrap_or(0.0) > GENERATOR_CPU_AMBER * available {
         "raise --producers, lower --rate, or spread the load with --agents"
     } else {
-        "stop other work on this machine, or run chronik-bench on another host; `chronik-bench doctor` checks the timers"
+        "stop other work on this machine, raise the container's CPU limit, or run chronik-bench on another host; `chronik-bench doctor` checks the timers"
     }
 }

@@ -41,6 +41,7 @@ fn error_ms([adjusted, measured]: [f64; 2]) -> Option<LatencyError> {
     Some(LatencyError {
         measured_us: measured * 1e3,
         adjusted_us: adjusted * 1e3,
+        end_to_end_us: None,
     })
 }
 
@@ -168,22 +169,23 @@ fn lateness_invalidates_a_run_only_above_five_percent_and_one_millisecond() {
 
 #[test]
 fn the_throughput_is_invalid_only_if_the_generator_changed_it_by_five_percent() {
-    for (case, achieved, noise, shifted, blocked, light) in [
-        ("on time", 0.995, 0.0, 0.0, 0, Light::Green),
-        ("slightly behind", 0.951, 0.0, 0.0, 0, Light::Amber),
-        ("behind", 0.949, 0.0, 0.0, 0, Light::Red),
-        ("a slow cluster", 0.5, 0.0, 0.0, 7, Light::Amber),
-        ("random arrivals", 0.92, 0.1, 0.0, 0, Light::Green),
-        ("random and behind", 0.8, 0.1, 0.0, 0, Light::Red),
-        ("a late warm-up", 1.0, 0.0, 0.049, 0, Light::Green),
-        ("a very late warm-up", 1.0, 0.0, 0.051, 0, Light::Red),
-        ("a late end", 0.97, 0.0, -0.03, 0, Light::Red),
+    for (case, achieved, noise, shifted, unsent_share, light) in [
+        ("on time", 0.995, 0.0, 0.0, 0.0, Light::Green),
+        ("slightly behind", 0.951, 0.0, 0.0, 0.0, Light::Amber),
+        ("behind", 0.949, 0.0, 0.0, 0.0, Light::Red),
+        ("a slow cluster", 0.5, 0.0, 0.0, 0.5, Light::Amber),
+        ("both slow", 0.5, 0.0, 0.0, 0.1, Light::Red),
+        ("random arrivals", 0.92, 0.1, 0.0, 0.0, Light::Green),
+        ("random and behind", 0.8, 0.1, 0.0, 0.0, Light::Red),
+        ("a late warm-up", 1.0, 0.0, 0.049, 0.0, Light::Green),
+        ("a very late warm-up", 1.0, 0.0, 0.051, 0.0, Light::Red),
+        ("a late end", 0.97, 0.0, -0.03, 0.0, Light::Red),
     ] {
         let facts = Facts {
             achieved: Some(achieved),
             schedule_noise: noise,
             shifted_share: shifted,
-            blocked,
+            unsent_share,
             ..valid_facts()
         };
         assert_eq!(generator::check_rate(&facts).light, light, "{case}");
@@ -191,14 +193,44 @@ fn the_throughput_is_invalid_only_if_the_generator_changed_it_by_five_percent() 
 }
 
 #[test]
-fn a_closed_loop_may_pause_for_five_percent_of_its_window() {
-    for (paused_share, light) in [(0.05, Light::Green), (0.051, Light::Red)] {
-        let facts = Facts {
-            concurrency: Some(20),
-            paused_share,
-            ..valid_facts()
-        };
-        assert_eq!(generator::check_pauses(&facts).light, light);
+fn pauses_count_where_the_lateness_cannot_show_them() {
+    let connections = Facts {
+        p99_error: None,
+        ..valid_facts()
+    };
+    let closed_loop = Facts {
+        is_open_loop: false,
+        ..connections.clone()
+    };
+    let transactions = Facts {
+        has_transactions: true,
+        ..valid_facts()
+    };
+
+    for (mut facts, share_max) in [
+        (connections, 0.01),
+        (closed_loop, 0.05),
+        (transactions, 0.05),
+    ] {
+        facts.paused_share = share_max;
+        assert_eq!(generator::check_pauses(&facts).light, Light::Green);
+        facts.paused_share += 0.001;
+        assert_eq!(generator::check_pauses(&facts).light, Light::Red);
+    }
+    assert!(failed_checks(|facts| facts.paused_share = 0.1).is_empty());
+}
+
+#[test]
+fn a_run_with_consumers_is_judged_by_its_end_to_end_latency() {
+    for (ack, end_to_end_us, light) in [
+        ([200.0, 204.0], 212e3, Light::Green),
+        ([1.0, 5.0], 212e3, Light::Amber),
+        ([1.0, 5.0], 20e3, Light::Red),
+    ] {
+        let mut facts = valid_facts();
+        facts.p99_error = error_ms(ack);
+        facts.p99_error.as_mut().unwrap().end_to_end_us = Some(end_to_end_us);
+        assert_eq!(generator::check_lateness(&facts).light, light);
     }
 }
 
@@ -253,8 +285,11 @@ fn a_generator_bottleneck_warns() {
 
 #[test]
 fn a_missed_rate_names_the_side_that_was_too_slow() {
-    for (blocked, side) in [(0, "generator"), (7, "cluster")] {
-        let audit = audit_with(|facts| (facts.achieved, facts.blocked) = (Some(0.5), blocked));
+    for (unsent_share, side) in [(0.0, "generator"), (0.5, "cluster")] {
+        let audit = audit_with(|facts| {
+            facts.achieved = Some(0.5);
+            facts.unsent_share = unsent_share;
+        });
         let line = audit.red().chain(audit.amber()).next().unwrap().describe();
         let finding = format!("target rate: the {side} did not keep up with --rate: 50.00 %");
         assert!(line.starts_with(&finding), "{line}");

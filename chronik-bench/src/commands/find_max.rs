@@ -6,7 +6,7 @@ use std::time::Duration;
 use chronik_report::{Chart, Series, Table};
 use serde::Serialize;
 
-use crate::audit::SEND_LATENESS;
+use crate::audit::GENERATOR_DELAYS;
 use crate::cli::{FindMaxArguments, LoadArguments, OutputArguments};
 use crate::commands::run::run_plan;
 use crate::error::BenchError;
@@ -245,11 +245,11 @@ fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
     let mut reasons = missed_goals(result, slo, rate);
     // Latency is measured from the intended send time, so a late generator cannot invalidate a goal that was met.
     let is_met = reasons.is_empty();
-    let lateness = format!("audit: {SEND_LATENESS}");
+    let delays = GENERATOR_DELAYS.map(|name| format!("audit: {name}"));
     let problems = result.verdict.reasons.iter();
     reasons.extend(
         problems
-            .filter(|reason| !(is_met && reason.starts_with(&lateness)))
+            .filter(|reason| !(is_met && delays.iter().any(|delay| reason.starts_with(delay))))
             .cloned(),
     );
 
@@ -434,7 +434,7 @@ mod tests {
     #[test]
     fn send_lateness_counts_only_against_a_missed_goal() {
         let slo: Slo = "errors=0".parse().unwrap();
-        let late = "audit: send lateness: ack-response can be wrong by more than 5 % and 1 ms";
+        let late = "audit: send lateness: the latency can be wrong by more than 5 % and 1 ms";
         let met = step(&result(0, &[late]), &slo, 100.0, Purpose::Search);
         assert!(met.meets_goal, "{:?}", met.reasons);
 

@@ -14,7 +14,7 @@ use rdkafka::message::{BorrowedMessage, DeliveryResult};
 use rdkafka::producer::{BaseProducer, Producer, ProducerContext, PurgeConfig};
 
 use super::in_flight::InFlightLimit;
-use super::pauses::{POLL_SLICE, Pauses, overlap_us};
+use super::pauses::{POLL_SLICE, Pauses};
 use super::shared::Shared;
 use super::transaction::OpenTransaction;
 use super::verifier::VerifierEvent;
@@ -23,8 +23,6 @@ use crate::native::{self, PersistedStatus};
 use crate::recorder::{Recorder, Tag};
 use crate::workload::read_stamp;
 
-/// Shorter pauses are normal in a closed loop, whose threads take turns with each other and with local brokers.
-const LONG_PAUSE_US: u64 = 100_000;
 /// Maximum number of polls after the load ends; purged messages are reported within them.
 const LAST_POLLS: u32 = 500;
 /// Acknowledgements are sent to the verifier in batches of this size.
@@ -174,13 +172,7 @@ impl ProducerContext for Deliveries {
 impl PollerState {
     fn advance_to(&mut self, now_ns: u64) {
         self.recorder.rotate(now_ns);
-        if let Some(pause) = self.pauses.observe(now_ns / 1_000)
-            && pause.end - pause.start >= LONG_PAUSE_US
-        {
-            let window = self.recorder.window();
-            let window_us = window.start_ns() / 1_000..window.end_ns() / 1_000;
-            self.recorder.counters().paused_us += overlap_us(&pause, &window_us);
-        }
+        self.pauses.observe(now_ns / 1_000);
     }
 
     fn acknowledge(&mut self, message: &BorrowedMessage<'_>, times: SendTimes, now_ns: u64) {

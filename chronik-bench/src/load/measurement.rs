@@ -69,6 +69,8 @@ pub(crate) struct Measurement {
     pub(crate) is_co_located: bool,
     /// A broker is known to be a debug build.
     pub(crate) has_debug_broker: bool,
+    /// Time within the window that the generator has lost in long pauses.
+    pub(crate) paused_us: u64,
     pub(crate) drift_us: f64,
     /// Share of the window's CPU time taken by other guests of the host (steal time).
     pub(crate) processors_taken: Option<f64>,

@@ -113,9 +113,14 @@ pub(crate) fn execute(
             let shared = workers.shared();
             scope.spawn(move || subjects.watch(&shared, &host_rows))
         };
+        let pause_meter = {
+            let shared = workers.shared();
+            scope.spawn(move || pauses::measure_long_pauses(&shared))
+        };
         let mut measurement =
             Monitor::new(plan, &workers, clock, before).run(&receivers, context.signals, sink);
         sampler.join().expect("the sampler does not panic");
+        measurement.paused_us = pause_meter.join().expect("the meter does not panic");
 
         // If the cluster is unreachable by now, there are no offsets to compare with, but the load is still reported.
         match offsets_after(plan, context, &shared.last_written()) {

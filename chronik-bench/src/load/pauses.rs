@@ -1,10 +1,35 @@
-//! Notices when a poll thread did not run, because an acknowledgement that waits for it looks like a slow cluster.
+//! Notices when the generator did not run, because a response that waits for it looks like a slow cluster.
 
 use std::ops::Range;
+use std::thread;
 use std::time::Duration;
+
+use super::shared::Shared;
 
 /// A poll thread runs at least this often, unless it is starved.
 pub(super) const POLL_SLICE: Duration = Duration::from_millis(10);
+/// Shorter pauses are normal when the generator's threads take turns with each other and with local brokers.
+const LONG_PAUSE_US: u64 = 30_000;
+
+/// Runs until the load is finished, and returns the microseconds of the window that were lost in long pauses. This
+/// thread does no other work, so it wakes up late only if the process is stopped, throttled or short of CPU.
+pub(super) fn measure_long_pauses(shared: &Shared) -> u64 {
+    let clock = shared.clock();
+    let mut paused_us = 0;
+    let mut last_run_us = clock.now_ns() / 1_000;
+    while !shared.is_finished() {
+        thread::sleep(POLL_SLICE);
+        let now_us = clock.now_ns() / 1_000;
+        let pause = last_run_us + POLL_SLICE.as_micros() as u64..now_us;
+        last_run_us = now_us;
+
+        if pause.end >= pause.start + LONG_PAUSE_US {
+            let window_us = shared.window.start_ns() / 1_000..shared.window.end_ns() / 1_000;
+            paused_us += overlap_us(&pause, &window_us);
+        }
+    }
+    paused_us
+}
 
 /// The recent pause of one poll thread, in microseconds since the start of the load.
 #[derive(Debug, Default)]
@@ -14,18 +39,13 @@ pub(super) struct Pauses {
 }
 
 impl Pauses {
-    /// Notes that the thread is running, and returns the pause that has just ended, if any.
-    pub(super) fn observe(&mut self, now_us: u64) -> Option<Range<u64>> {
+    /// Notes that the thread is running.
+    pub(super) fn observe(&mut self, now_us: u64) {
         let pause = self.last_run_us + POLL_SLICE.as_micros() as u64..now_us;
         self.last_run_us = now_us;
-        if pause.is_empty() {
-            return None;
+        if !pause.is_empty() && effect_end_us(&pause) > effect_end_us(&self.recent) {
+            self.recent = pause;
         }
-
-        if effect_end_us(&pause) > effect_end_us(&self.recent) {
-            self.recent = pause.clone();
-        }
-        Some(pause)
     }
 
     /// Returns how much the recent pause may have added to the wait of a message that has just been acknowledged.
@@ -43,7 +63,7 @@ fn effect_end_us(pause: &Range<u64>) -> u64 {
     pause.end + (pause.end - pause.start)
 }
 
-pub(super) fn overlap_us(first: &Range<u64>, second: &Range<u64>) -> u64 {
+fn overlap_us(first: &Range<u64>, second: &Range<u64>) -> u64 {
     let start = first.start.max(second.start);
     first.end.min(second.end).saturating_sub(start)
 }
@@ -55,10 +75,10 @@ mod tests {
     #[test]
     fn a_pause_delays_only_the_messages_that_complete_soon_after_it() {
         let mut pauses = Pauses::default();
-        assert_eq!(pauses.observe(10_000), None);
-        assert_eq!(pauses.observe(120_000), Some(20_000..120_000));
+        pauses.observe(10_000);
+        pauses.observe(120_000);
         // A timer's usual overshoot does not replace the long pause.
-        assert_eq!(pauses.observe(130_100), Some(130_000..130_100));
+        pauses.observe(130_100);
 
         for (wait, delay_us) in [
             (5_000..131_000, 100_000),

@@ -1,7 +1,7 @@
 //! The terminal summary of a run: what was measured, whether it is valid, and where it is stored.
 
 use super::line;
-use crate::audit::{Light, SEND_LATENESS};
+use crate::audit::{GENERATOR_DELAYS, Light};
 use crate::model::BenchResult;
 use crate::units::{grouped, latency};
 
@@ -121,7 +121,7 @@ fn print_judgement(result: &BenchResult) {
         let word = match entry.light {
             Light::Red => "RED",
             Light::Amber => "amber",
-            Light::Green if entry.name == SEND_LATENESS => "green",
+            Light::Green if GENERATOR_DELAYS.contains(&entry.name.as_str()) => "green",
             Light::Green | Light::Skipped => continue,
         };
         line(&format!(

@@ -193,7 +193,7 @@ fn an_interrupt_leaves_a_report_marked_incomplete() {
 }
 
 #[test]
-#[ignore = "full: runs four loads"]
+#[ignore = "full: runs five loads"]
 fn a_starved_generator_is_invalid_unless_the_run_is_interrupted() {
     let cluster = TestCluster::start();
     for (arguments, finding) in [
@@ -201,6 +201,7 @@ fn a_starved_generator_is_invalid_unless_the_run_is_interrupted() {
         // The backlog fills the queue, which must not shift the blame to the cluster.
         ("--rate 200 --max-outstanding 50", "send lateness"),
         ("--concurrency 2", "generator pauses"),
+        ("--mode connect --rate 20", "generator pauses"),
     ] {
         let mut load = cluster.load(&format!("{arguments} --warmup 1s --duration 10s"));
         starve_generator(&load);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::audit::{Light, SEND_LATENESS};
+use crate::audit::{GENERATOR_DELAYS, Light};
 use crate::cli::OutputArguments;
 use crate::commands::find_max::{self, missed_goals};
 use crate::commands::run::{FinishedRun, run_plan};
@@ -63,7 +63,7 @@ pub(super) fn run(
 fn judge(result: &mut BenchResult, goal: &Slo, rate: f64) {
     // On a saturated machine the generator is always late. That only adds to the latencies which the goal limits.
     for entry in &mut result.audit.entries {
-        if entry.name == SEND_LATENESS && entry.light == Light::Red {
+        if GENERATOR_DELAYS.contains(&entry.name.as_str()) && entry.light == Light::Red {
             entry.light = Light::Amber;
         }
     }
@@ -84,7 +84,7 @@ fn judge(result: &mut BenchResult, goal: &Slo, rate: f64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::entry;
+    use crate::audit::{SEND_LATENESS, entry};
 
     #[test]
     fn the_goal_and_the_rate_decide_and_a_late_generator_does_not() {
