@@ -144,7 +144,7 @@ pub(crate) struct Facts {
     pub(crate) schedule_noise: f64,
     /// The share of the window that the generator has lost in long pauses.
     pub(crate) paused_share: f64,
-    /// The share of the schedule that was not sent because of a full queue or a commit.
+    /// The share of the schedule that was not sent because the generator waited for the cluster.
     pub(crate) unsent_share: f64,
     pub(crate) has_transactions: bool,
     pub(crate) producers: u32,
@@ -174,8 +174,10 @@ pub(crate) fn audit(plan: &Plan, measurement: &Measurement, result: &BenchResult
 fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts {
     let totals = &measurement.totals;
     let service = measurement.window.get(Tag::AckService);
-    let achieved = result.throughput.achieved_of_target.unwrap_or(0.0);
-    let share_of_one_message = achieved / totals.intended.max(1) as f64;
+    let share_of_one_message = match &plan.drive {
+        Drive::Open { profile, .. } => 1.0 / measurement.due_messages(profile).max(1.0),
+        Drive::Closed { .. } => 0.0,
+    };
 
     Facts {
         is_open_loop: plan.is_open_loop(),
@@ -234,7 +236,7 @@ fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts 
         offset_growth: result.integrity.offset_growth,
         p50_error: latency_error(measurement, 0.5),
         p99_error: latency_error(measurement, 0.99),
-        shifted_share: totals.shifted_into_window as f64 / totals.intended.max(1) as f64,
+        shifted_share: totals.shifted_into_window as f64 * share_of_one_message,
         schedule_noise: schedule_noise(plan, share_of_one_message),
         paused_share: measurement.paused_us as f64 / (result.time.window_s * 1e6).max(1.0),
         unsent_share: totals.unsent as f64 * share_of_one_message,

@@ -7,6 +7,7 @@ use std::sync::mpsc::{SyncSender, TrySendError};
 use hdrhistogram::Histogram;
 
 use crate::measurement_window::{Phase, Window};
+use crate::pacer::Schedule;
 
 /// Longer than any `message.timeout.ms` people use (the default is 300 s), in microseconds.
 pub(crate) const LATENCY_MAX_US: u64 = 1_200_000_000;
@@ -165,6 +166,27 @@ impl Recorder {
         match phase {
             Phase::Window => self.current.window.record(tag, latency_us),
             Phase::Outside => self.current.outside.record(tag, latency_us),
+        }
+    }
+
+    /// The load ended while this thread waited for the cluster. Records the wait of all messages due by then, or a stall
+    /// at the end would go unseen.
+    pub(crate) fn record_unsent(
+        &mut self,
+        tags: &[Tag],
+        schedule: &mut Schedule,
+        first_due_ns: u64,
+        now_ns: u64,
+    ) {
+        let end_ns = self.window.end_ns().min(now_ns);
+        let mut due_ns = first_due_ns;
+        while due_ns < end_ns {
+            let phase = self.window.phase_of(due_ns);
+            self.current.counters.unsent += u64::from(phase == Phase::Window);
+            for tag in tags {
+                self.record(*tag, phase, (now_ns - due_ns) / 1_000);
+            }
+            due_ns = schedule.next_ns();
         }
     }
 

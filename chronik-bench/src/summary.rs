@@ -224,7 +224,7 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
             if measurement.has_window
                 && !matches!(measurement.end, EndReason::Messages | EndReason::EndOfData) =>
         {
-            let due = due_messages(profile, measurement);
+            let due = measurement.due_messages(profile);
             ratio(totals.intended as f64, due)
         }
         _ => None,
@@ -246,12 +246,6 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
         achieved_of_target: target,
         spread: spread(measurement, is_reading),
     }
-}
-
-/// Returns the number of messages due within the window.
-fn due_messages(profile: &crate::pacer::Profile, measurement: &Measurement) -> f64 {
-    profile.messages_within(measurement.window_end_ns as f64 / 1e9)
-        - profile.messages_within(measurement.window_start_ns as f64 / 1e9)
 }
 
 fn spread(measurement: &Measurement, is_reading: bool) -> RateSpread {

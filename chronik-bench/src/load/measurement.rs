@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::verifier::Verification;
 use crate::collect::Row;
+use crate::pacer::Profile;
 use crate::recorder::{Counters, Tracks};
 use crate::sampling::HostRow;
 use crate::statistics::ClientStatistics;
@@ -80,6 +81,12 @@ impl Measurement {
     /// The divisor of every rate.
     pub(crate) fn window_s(&self) -> f64 {
         self.window_end_ns.saturating_sub(self.window_start_ns) as f64 / 1e9
+    }
+
+    /// Returns the number of messages due within the window.
+    pub(crate) fn due_messages(&self, profile: &Profile) -> f64 {
+        profile.messages_within(self.window_end_ns as f64 / 1e9)
+            - profile.messages_within(self.window_start_ns as f64 / 1e9)
     }
 
     /// Rows that lie completely inside the window.

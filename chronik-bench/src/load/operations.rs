@@ -99,6 +99,10 @@ impl Connector {
             self.recorder.rotate(now_ns);
             let due_ns = intended_ns.unwrap_or(now_ns);
             if self.shared.is_stopped() || due_ns >= self.shared.window.end_ns() {
+                if let Some(schedule) = &mut self.schedule {
+                    self.recorder
+                        .record_unsent(&[Tag::Connect], schedule, due_ns, now_ns);
+                }
                 return None;
             }
             if now_ns >= due_ns {

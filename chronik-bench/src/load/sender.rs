@@ -113,8 +113,11 @@ impl Sender {
             self.recorder.rotate(now_ns);
             let due_ns = intended_ns.unwrap_or(now_ns);
             if self.shared.is_stopped() || due_ns >= self.shared.window.end_ns() {
-                if was_blocked || due_ns < progress.backpressure_until_ns {
-                    self.record_unsent(due_ns, now_ns);
+                if let Some(schedule) = &mut self.schedule
+                    && (was_blocked || due_ns < progress.backpressure_until_ns)
+                {
+                    let tags = [Tag::AckResponse, Tag::AckAdjusted];
+                    self.recorder.record_unsent(&tags, schedule, due_ns, now_ns);
                 }
                 return None;
             }
@@ -140,25 +143,6 @@ impl Sender {
 
             was_blocked = true;
             self.in_flight.wait_for_capacity();
-        }
-    }
-
-    /// The load ended while the sender was blocked. Records the wait of all messages due by then, or a stall at the end
-    /// would go unseen.
-    fn record_unsent(&mut self, first_due_ns: u64, now_ns: u64) {
-        let Some(schedule) = &mut self.schedule else {
-            return;
-        };
-
-        let end_ns = self.shared.window.end_ns().min(now_ns);
-        let mut due_ns = first_due_ns;
-        while due_ns < end_ns {
-            let phase = self.shared.window.phase_of(due_ns);
-            self.recorder.counters().unsent += u64::from(phase == Phase::Window);
-            for tag in [Tag::AckResponse, Tag::AckAdjusted] {
-                self.recorder.record(tag, phase, (now_ns - due_ns) / 1_000);
-            }
-            due_ns = schedule.next_ns();
         }
     }
 

@@ -154,6 +154,15 @@ fn late_sends_that_hardly_move_the_percentiles_leave_a_run_valid() {
 }
 
 #[test]
+fn a_cluster_that_blocks_the_whole_window_is_not_the_generators_fault() {
+    let mut blocked = measurement();
+    blocked.totals.unsent = std::mem::take(&mut blocked.totals.intended);
+    let audit = result_of(&blocked).audit;
+    assert_eq!(audit.red().count(), 0, "{audit:?}");
+    assert!(audit.amber().any(|entry| entry.name == "target rate"));
+}
+
+#[test]
 fn an_interrupted_run_is_interrupted_whatever_its_audit_says() {
     let mut interrupted = measurement();
     interrupted.end = EndReason::Interrupted;

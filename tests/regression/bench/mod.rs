@@ -218,6 +218,19 @@ fn a_starved_generator_is_invalid_unless_the_run_is_interrupted() {
     cluster.finish();
 }
 
+#[test]
+#[ignore = "full: runs two loads"]
+fn a_rate_that_the_cluster_prevents_is_not_blamed_on_the_generator() {
+    let cluster = TestCluster::start();
+    for arguments in ["--transactional 1", "--mode connect --concurrency 1"] {
+        let mut load = cluster.load(&format!("{arguments} --rate 50k --warmup 0s --duration 3s"));
+        load.end_with(0);
+        let log = load.log();
+        assert!(log.contains("the cluster did not keep up"), "{log}");
+    }
+    cluster.finish();
+}
+
 /// The pause is what is tested: the generator gets no CPU for three seconds of its window.
 fn starve_generator(load: &Load) {
     load.await_window();
