@@ -7,6 +7,7 @@ use std::sync::mpsc::{SyncSender, TrySendError};
 use hdrhistogram::Histogram;
 
 use crate::measurement_window::{Phase, Window};
+use crate::pacer::Schedule;
 
 /// Longer than any `message.timeout.ms` people use (the default is 300 s), in microseconds.
 pub(crate) const LATENCY_MAX_US: u64 = 1_200_000_000;
@@ -20,6 +21,8 @@ pub(crate) const INTERVAL_NS: u64 = 1_000_000_000;
 pub(crate) enum Tag {
     /// From the intended send to the acknowledgement.
     AckResponse,
+    /// Like `AckResponse`, without the delays that the generator itself may have caused.
+    AckAdjusted,
     /// From the actual send to the acknowledgement.
     AckService,
     /// From the intended send to the receipt.
@@ -87,6 +90,8 @@ pub(crate) struct Counters {
     pub(crate) clamped: u64,
     /// Sends that found the send queue or the limit of outstanding messages full.
     pub(crate) blocked: u64,
+    /// Messages that the generator's lateness has moved into the window, minus those that it has moved out.
+    pub(crate) shifted_into_window: i64,
     /// Latenesses too long for the 24 bits that carry them.
     pub(crate) saturated: u64,
     pub(crate) transactions: u64,
@@ -164,6 +169,27 @@ impl Recorder {
         }
     }
 
+    /// The load ended while this thread waited for the cluster. Records the wait of all messages due by then, or a stall
+    /// at the end would go unseen.
+    pub(crate) fn record_unsent(
+        &mut self,
+        tags: &[Tag],
+        schedule: &mut Schedule,
+        first_due_ns: u64,
+        now_ns: u64,
+    ) {
+        let end_ns = self.window.end_ns().min(now_ns);
+        let mut due_ns = first_due_ns;
+        while due_ns < end_ns {
+            let phase = self.window.phase_of(due_ns);
+            self.current.counters.unsent += u64::from(phase == Phase::Window);
+            for tag in tags {
+                self.record(*tag, phase, (now_ns - due_ns) / 1_000);
+            }
+            due_ns = schedule.next_ns();
+        }
+    }
+
     pub(crate) fn error(&mut self, name: impl Into<String>) {
         *self.current.errors.entry(name.into()).or_default() += 1;
     }
@@ -236,6 +262,7 @@ impl Counters {
             unsent,
             clamped,
             blocked,
+            shifted_into_window,
             saturated,
             transactions,
             markers,
@@ -265,6 +292,7 @@ impl Counters {
         self.unsent += unsent;
         self.clamped += clamped;
         self.blocked += blocked;
+        self.shifted_into_window += shifted_into_window;
         self.saturated += saturated;
         self.transactions += transactions;
         self.markers += markers;
@@ -324,6 +352,7 @@ impl Tag {
     pub(crate) fn name(self) -> String {
         match self {
             Self::AckResponse => "ack-response".into(),
+            Self::AckAdjusted => "ack-adjusted".into(),
             Self::AckService => "ack-service".into(),
             Self::EndToEnd => "e2e".into(),
             Self::RoundTrip => "round-trip".into(),

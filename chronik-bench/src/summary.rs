@@ -80,7 +80,8 @@ pub(crate) fn summarize(
         ..BenchResult::default()
     };
 
-    if measurement.end != EndReason::Running {
+    let ended_in_warmup = measurement.end == EndReason::Interrupted && result.time.window_s <= 0.0;
+    if measurement.end != EndReason::Running && !ended_in_warmup {
         result.audit = audit::audit(plan, measurement, &result);
     }
     result.verdict = verdict(&result, measurement);
@@ -223,7 +224,7 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
             if measurement.has_window
                 && !matches!(measurement.end, EndReason::Messages | EndReason::EndOfData) =>
         {
-            let due = due_messages(profile, measurement);
+            let due = measurement.due_messages(profile);
             ratio(totals.intended as f64, due)
         }
         _ => None,
@@ -245,19 +246,6 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
         achieved_of_target: target,
         spread: spread(measurement, is_reading),
     }
-}
-
-/// Returns the number of messages due within the window, by integrating the profile in small steps.
-fn due_messages(profile: &crate::pacer::Profile, measurement: &Measurement) -> f64 {
-    const STEP_NS: u64 = 10_000_000;
-    let mut due = 0.0;
-    let mut at_ns = measurement.window_start_ns;
-    while at_ns < measurement.window_end_ns {
-        let step_ns = STEP_NS.min(measurement.window_end_ns - at_ns);
-        due += profile.rate_at(at_ns + step_ns / 2) * step_ns as f64 / 1e9;
-        at_ns += step_ns;
-    }
-    due
 }
 
 fn spread(measurement: &Measurement, is_reading: bool) -> RateSpread {

@@ -113,8 +113,11 @@ impl Sender {
             self.recorder.rotate(now_ns);
             let due_ns = intended_ns.unwrap_or(now_ns);
             if self.shared.is_stopped() || due_ns >= self.shared.window.end_ns() {
-                if was_blocked || due_ns < progress.backpressure_until_ns {
-                    self.record_unsent(due_ns, now_ns);
+                if let Some(schedule) = &mut self.schedule
+                    && (was_blocked || due_ns < progress.backpressure_until_ns)
+                {
+                    let tags = [Tag::AckResponse, Tag::AckAdjusted];
+                    self.recorder.record_unsent(&tags, schedule, due_ns, now_ns);
                 }
                 return None;
             }
@@ -140,24 +143,6 @@ impl Sender {
 
             was_blocked = true;
             self.in_flight.wait_for_capacity();
-        }
-    }
-
-    /// The load ended while the sender was blocked. Records the wait of all messages due by then, or a stall at the end
-    /// would go unseen.
-    fn record_unsent(&mut self, first_due_ns: u64, now_ns: u64) {
-        let Some(schedule) = &mut self.schedule else {
-            return;
-        };
-
-        let end_ns = self.shared.window.end_ns().min(now_ns);
-        let mut due_ns = first_due_ns;
-        while due_ns < end_ns {
-            let phase = self.shared.window.phase_of(due_ns);
-            self.recorder.counters().unsent += u64::from(phase == Phase::Window);
-            self.recorder
-                .record(Tag::AckResponse, phase, (now_ns - due_ns) / 1_000);
-            due_ns = schedule.next_ns();
         }
     }
 
@@ -191,6 +176,7 @@ impl Sender {
             let times = SendTimes {
                 intended_us: slot.intended_ns / 1_000,
                 lateness_us,
+                had_backpressure: slot.intended_ns < progress.backpressure_until_ns,
             };
             record.delivery_opaque = times.pack();
 
@@ -229,6 +215,10 @@ impl Sender {
         if self.schedule.is_some() && slot.intended_ns >= progress.backpressure_until_ns {
             let lateness_us = actual_ns.saturating_sub(slot.intended_ns) / 1_000;
             self.recorder.record(Tag::Lateness, phase, lateness_us);
+
+            let is_sent_inside = self.shared.window.contains(actual_ns);
+            self.recorder.counters().shifted_into_window +=
+                i64::from(is_sent_inside) - i64::from(phase == Phase::Window);
         }
     }
 
