@@ -120,7 +120,20 @@ fn choose_scenario(arguments: &ProxyArguments) -> Result<Scenario, CommandError>
     if let Some(recover_max) = arguments.recover_max {
         scenario.recover_max = recover_max;
     }
+
+    // The command line overrides the scenario's file.
+    scenario
+        .fail_on
+        .retain(|kind| !arguments.allow.contains(kind));
+    scenario.fail_on.extend(&arguments.fail_on);
     scenario.allow.extend(&arguments.allow);
+    scenario
+        .allow
+        .retain(|kind| !scenario.fail_on.contains(kind));
+
+    if scenario.kills_application() && arguments.command.is_empty() && !arguments.dry_run {
+        return Err(CommandError::Usage("the proxy can kill only an application that it has started; put the command after `--`".into()));
+    }
     Ok(scenario)
 }
 
@@ -203,6 +216,9 @@ fn describe_plan(header: &Header) -> String {
     }
     if scenario.steps.iter().any(|step| step.rule.needs_consent()) {
         lines.push("  Faults with ! can leave duplicates in real topics, or rebalance real groups with all their members.".into());
+    }
+    if scenario.kills_application() {
+        lines.push("  `kill` sends SIGKILL to all processes of the application, and runs its command again.".into());
     }
     lines.join("\n")
 }

@@ -2,14 +2,15 @@
 //!
 //! A supervisor process stands between this program and the application. It adopts the application's orphans, and it stops
 //! all its descendants when its standard input closes. The kernel closes that pipe even if this program gets SIGKILL.
+//! A byte on the pipe asks for SIGKILL instead of SIGTERM.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -40,6 +41,7 @@ impl Application {
     pub(super) fn start(
         command: &[String],
         bootstrap: &str,
+        processed: &Path,
         stop_max: Span,
         run_dir: &Path,
     ) -> io::Result<Application> {
@@ -48,12 +50,19 @@ impl Application {
             .args(
                 command
                     .iter()
-                    .map(|word| word.replace("{bootstrap}", bootstrap)),
+                    .map(|word| word.replace("{bootstrap}", bootstrap))
+                    .map(|word| word.replace("{processed}", &processed.to_string_lossy())),
             )
             .env("KAFKA_BOOTSTRAP_SERVERS", bootstrap)
+            .env("KAFKA_PROCESSED_FILE", processed)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(File::create(run_dir.join(LOG))?)
+            .stderr(
+                File::options()
+                    .create(true)
+                    .append(true)
+                    .open(run_dir.join(LOG))?,
+            )
             // Ctrl-C must reach only this program, or the application would seem to have crashed.
             .process_group(0)
             .spawn()?;
@@ -72,6 +81,14 @@ impl Application {
                     .set(line.unwrap_or_else(|| "the application's supervisor has died".into()));
             })?;
         Ok(application)
+    }
+
+    /// Sends SIGKILL to all processes of the application, and returns when they are gone.
+    pub(super) fn kill(mut self) {
+        if let Some(pipe) = &mut self.supervisor.stdin {
+            // The supervisor is gone if the application has just exited.
+            _ = pipe.write_all(b"k");
+        }
     }
 
     /// Returns `None` while the application's main process runs.
@@ -132,10 +149,14 @@ pub(crate) fn supervise(command: &[String], stop_max: Duration) -> io::Result<()
     let parent = parent_id();
     set_child_subreaper(Some(getpid()))?;
 
+    static MUST_KILL: AtomicBool = AtomicBool::new(false);
     let must_stop = sys::survive_termination_signals();
     thread::Builder::new().spawn(move || {
-        _ = io::copy(&mut io::stdin(), &mut io::sink());
-        must_stop.store(true, Ordering::Relaxed);
+        if io::stdin().read_exact(&mut [0]).is_ok() {
+            MUST_KILL.store(true, Ordering::Relaxed);
+        } else {
+            must_stop.store(true, Ordering::Relaxed);
+        }
     })?;
 
     let spawned = Command::new(program)
@@ -162,7 +183,9 @@ pub(crate) fn supervise(command: &[String], stop_max: Duration) -> io::Result<()
             Err(error) => return Err(error.into()),
         }
 
-        if let Some(terminated_at) = terminated_at {
+        if MUST_KILL.load(Ordering::Relaxed) {
+            signal_descendants(Signal::KILL)?;
+        } else if let Some(terminated_at) = terminated_at {
             let limit = if parent_id() == parent {
                 stop_max
             } else {

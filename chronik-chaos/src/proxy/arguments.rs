@@ -26,6 +26,7 @@ Faults:
   blackhole                         makes a connection or a broker go silent
   duplicate                         sends a batch to the broker twice
   rebalance [redeliver=true]        removes a member from its group
+  kill                              kills the application when a commit is stored, and starts it again
 Narrow a fault with api=, topic=, client=, group= or broker=, and limit it with percent= or count=.";
 
 const LISTENER: &str = "Listener";
@@ -47,7 +48,7 @@ pub(crate) struct ProxyArguments {
     /// TLS and login for the brokers: a `client.properties` of Kafka's tools, or a file with librdkafka's properties.
     #[arg(long, value_name = "FILE")]
     pub(crate) client_config: Option<PathBuf>,
-    /// A scenario file, or one of lost-acks, leader-change, broker-down, slow-broker and rebalances.
+    /// A scenario file, or one of lost-acks, leader-change, broker-down, slow-broker, rebalances and restarts.
     #[arg(long, value_name = "NAME|FILE", conflicts_with = "fault")]
     pub(crate) scenario: Option<String>,
     /// A fault that is active from the start until its count is reached or --duration is over. May be repeated.
@@ -64,6 +65,9 @@ pub(crate) struct ProxyArguments {
     /// Findings that are reported without failing the run.
     #[arg(long, value_name = "FINDING", value_delimiter = ',')]
     pub(crate) allow: Vec<Kind>,
+    /// Warnings that fail the run.
+    #[arg(long, value_name = "FINDING", value_delimiter = ',')]
+    pub(crate) fail_on: Vec<Kind>,
     /// Random seed, which decides the requests that `percent` selects.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
@@ -109,7 +113,8 @@ pub(crate) struct ProxyArguments {
     #[command(flatten)]
     pub(crate) consent: Consent,
     /// The application and its arguments. The proxy's address replaces `{bootstrap}`, and is also in the variable
-    /// `KAFKA_BOOTSTRAP_SERVERS`.
+    /// `KAFKA_BOOTSTRAP_SERVERS`. A consumer reports its work by appending `TOPIC PARTITION OFFSET` to the file whose path
+    /// replaces `{processed}`, and is also in `KAFKA_PROCESSED_FILE`.
     #[arg(last = true)]
     pub(crate) command: Vec<String>,
 }

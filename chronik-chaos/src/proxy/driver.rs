@@ -6,12 +6,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use chronik_proxy::{Observation, Proxy};
+use chronik_proxy::{Event, Observation, Proxy};
 
 use super::application::{self, Application};
 use super::arguments::ProxyArguments;
 use super::check::{Checker, Verdict};
 use super::history::{self, Ending, Entry, Header, Writer};
+use super::processed::ProcessedFile;
 use super::scenario::Scenario;
 use super::schedule::Schedule;
 use crate::commands::CommandError;
@@ -41,6 +42,7 @@ impl From<CommandError> for Halt {
 struct Recorder<'a> {
     observations: Receiver<Observation>,
     history: Writer,
+    processed: ProcessedFile,
     checker: Checker,
     run_dir: &'a Path,
 }
@@ -72,6 +74,11 @@ pub(crate) fn run(
             observations,
             history: Writer::create(run_dir, header)
                 .map_err(|source| history_error(run_dir, source))?,
+            processed: ProcessedFile::create(run_dir).map_err(|source| CommandError::File {
+                action: "create a file in",
+                path: run_dir.to_owned(),
+                source,
+            })?,
             checker: Checker::new(header.clone()),
             run_dir,
         },
@@ -101,14 +108,13 @@ impl Driver<'_> {
         output::stderr_line(format!("proxy listening on {bootstrap}"));
 
         let arguments = self.arguments;
-        if !arguments.command.is_empty() {
-            let started = Application::start(
-                &arguments.command,
-                &bootstrap,
-                arguments.stop_max,
-                self.recorder.run_dir,
-            );
-            self.application = Some(started.map_err(CommandError::Processes)?);
+        if arguments.command.is_empty() {
+            self.progress.log(&format!(
+                "consumers can report their processed records in {}",
+                self.recorder.processed.path().display()
+            ));
+        } else {
+            self.start_application()?;
             let log = self.recorder.run_dir.join(application::LOG);
             self.progress.log(&format!(
                 "the application's output goes to {}",
@@ -127,6 +133,39 @@ impl Driver<'_> {
             }
         }
         Ok(())
+    }
+
+    fn start_application(&mut self) -> Result<(), CommandError> {
+        let started = Application::start(
+            &self.arguments.command,
+            &self.proxy.bootstrap(),
+            self.recorder.processed.path(),
+            self.arguments.stop_max,
+            self.recorder.run_dir,
+        );
+        self.application = Some(started.map_err(CommandError::Processes)?);
+        Ok(())
+    }
+
+    fn restart_application(&mut self) -> Result<(), CommandError> {
+        if let Some(application) = self.application.take() {
+            application.kill();
+        }
+        self.recorder.record_observations()?;
+        self.recorder.record(Entry::Restarted {
+            at_us: self.now_us(),
+        })?;
+
+        self.log("killed the application, and starting it again");
+        self.start_application()
+    }
+
+    /// Whether a restarted application has yet to connect, and still has time for that.
+    fn awaits_restart(&self) -> bool {
+        let Some(since_us) = self.recorder.checker.restarting_since_us() else {
+            return false;
+        };
+        Duration::from_micros(self.now_us() - since_us) < self.arguments.start_max.0
     }
 
     fn serves_until_interrupted(&self) -> bool {
@@ -204,7 +243,7 @@ impl Driver<'_> {
             }
 
             let now = Instant::now();
-            let awaits_consumer = self.awaited_group().is_some();
+            let awaits_consumer = self.awaited_group().is_some() || self.awaits_restart();
             let checker = &self.recorder.checker;
             self.schedule
                 .advance(now.duration_since(previous), awaits_consumer, |step| {
@@ -319,6 +358,10 @@ impl Driver<'_> {
             return Err(Halt::Ended(ending));
         }
 
+        if self.recorder.checker.is_kill_due() {
+            self.restart_application()?;
+        }
+
         let Some(application) = &self.application else {
             return Ok(());
         };
@@ -368,6 +411,7 @@ impl Driver<'_> {
         let stopper = stopper.map_err(CommandError::Processes)?;
         while recorder.record_observations()? {}
         _ = stopper.join();
+        recorder.record_processed()?;
         recorder.record(Entry::Closed)?;
         recorder.flush()?;
 
@@ -418,6 +462,11 @@ impl Recorder<'_> {
                 Err(RecvTimeoutError::Disconnected) => return Ok(false),
             };
 
+            // What the application has reported before a commit must precede that commit in the history.
+            if matches!(observation.event, Event::Commit { .. }) {
+                self.record_processed()?;
+            }
+
             let known_problems = self.checker.problems().len();
             self.record(Entry::Seen(observation))?;
             if let Some(problem) = self.checker.problems().get(known_problems) {
@@ -425,8 +474,19 @@ impl Recorder<'_> {
             }
         }
 
+        self.record_processed()?;
         self.flush()?;
         Ok(true)
+    }
+
+    fn record_processed(&mut self) -> Result<(), CommandError> {
+        let length = self.processed.length();
+        while let Some(entries) = self.processed.read_until(length) {
+            for entry in entries {
+                self.record(entry)?;
+            }
+        }
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<(), CommandError> {

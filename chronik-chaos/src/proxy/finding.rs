@@ -12,10 +12,15 @@ pub(crate) enum Kind {
     WrittenTwice,
     Reordered,
     CommitPastFetch,
+    Unprocessed,
+    DirtyRead,
     Stalled,
     Crashed,
     Skipped,
     Resent,
+    EarlyCommit,
+    OffsetsOutsideTransaction,
+    NoIdempotence,
     WeakAcks,
 }
 
@@ -35,6 +40,9 @@ pub(crate) enum Library {
     Librdkafka,
     FranzGo,
     KafkaPython,
+    Aiokafka,
+    Kafkajs,
+    KafkaGo,
     Unknown,
 }
 
@@ -61,6 +69,7 @@ struct Settings {
     commit: &'static str,
     offset_reset: &'static str,
     backoff: &'static str,
+    isolation: &'static str,
 }
 
 impl Kind {
@@ -71,11 +80,19 @@ impl Kind {
 
     pub(super) fn severity(self) -> Severity {
         match self {
-            Kind::Abandoned | Kind::WrittenTwice | Kind::Reordered | Kind::CommitPastFetch => {
-                Severity::Safety
-            }
+            Kind::Abandoned
+            | Kind::WrittenTwice
+            | Kind::Reordered
+            | Kind::CommitPastFetch
+            | Kind::Unprocessed
+            | Kind::DirtyRead => Severity::Safety,
             Kind::Stalled | Kind::Crashed => Severity::Liveness,
-            Kind::Skipped | Kind::Resent | Kind::WeakAcks => Severity::Warning,
+            Kind::Skipped
+            | Kind::Resent
+            | Kind::EarlyCommit
+            | Kind::OffsetsOutsideTransaction
+            | Kind::NoIdempotence
+            | Kind::WeakAcks => Severity::Warning,
         }
     }
 
@@ -90,7 +107,22 @@ impl Kind {
             Kind::Stalled => "traffic did not resume after the faults",
             Kind::Crashed => "the application exited with an error",
             Kind::Skipped => "a consumer jumped over records",
-            Kind::Resent => "the key and value of a stored record came again as a new record",
+            Kind::Resent => {
+                "an unacknowledged record came again, from an application that also repeats other records"
+            }
+            Kind::Unprocessed => {
+                "a consumer moved past records that it never reported as processed"
+            }
+            Kind::DirtyRead => "a consumer read records of an aborted transaction",
+            Kind::EarlyCommit => {
+                "an offset was committed before its record was reported as processed"
+            }
+            Kind::OffsetsOutsideTransaction => {
+                "the application writes in transactions, but commits its offsets outside them"
+            }
+            Kind::NoIdempotence => {
+                "the broker could not recognize a batch that the proxy sent twice"
+            }
             Kind::WeakAcks => "a producer does not wait for all in-sync replicas",
         }
     }
@@ -103,6 +135,7 @@ impl Kind {
             commit,
             offset_reset,
             backoff,
+            isolation,
         } = library.settings();
         match self {
             Kind::Abandoned => {
@@ -126,6 +159,10 @@ impl Kind {
             Kind::Resent => {
                 format!("do not send again in the application: {idempotence}; {retries}")
             }
+Kind::Unprocessed | Kind::EarlyCommit => format!("commit only what is processed, and resume from there: {commit}; report each record unbuffered, even an ignored one"),
+Kind::DirtyRead => isolation.to_owned(),
+Kind::OffsetsOutsideTransaction => "turn off automatic commits, and send the consumer's offsets to the transaction that holds their results".to_owned(),
+Kind::NoIdempotence => idempotence.to_owned(),
             Kind::WeakAcks => acks.to_owned(),
         }
     }
@@ -162,6 +199,12 @@ impl Library {
             Library::FranzGo
         } else if name.starts_with("kafka-python") {
             Library::KafkaPython
+        } else if name.starts_with("aiokafka") {
+            Library::Aiokafka
+        } else if name.starts_with("kafkajs") {
+            Library::Kafkajs
+        } else if name.contains("segmentio/kafka-go") {
+            Library::KafkaGo
         } else {
             Library::Unknown
         }
@@ -176,6 +219,7 @@ impl Library {
                 commit: "call commitSync() without arguments after processing",
                 offset_reset: "set auto.offset.reset=earliest",
                 backoff: "retry.backoff.ms and reconnect.backoff.max.ms",
+                isolation: "set isolation.level=read_committed",
             },
             Library::Librdkafka => Settings {
                 retries: "leave retries at its default and set message.timeout.ms above the longest outage",
@@ -189,6 +233,7 @@ impl Library {
                 commit: "call CommitRecords with the processed records",
                 offset_reset: "use kgo.ConsumeResetOffset(kgo.NewOffset().AtStart())",
                 backoff: "kgo.RetryBackoffFn",
+                isolation: "use kgo.FetchIsolationLevel(kgo.ReadCommitted())",
             },
             Library::KafkaPython => Settings {
                 idempotence: "pass enable_idempotence=True (kafka-python 2.2 or later)",
@@ -197,6 +242,31 @@ impl Library {
                 commit: "call commit() without arguments after processing",
                 offset_reset: "pass auto_offset_reset='earliest'",
                 backoff: "retry_backoff_ms and reconnect_backoff_max_ms",
+                isolation: "pass isolation_level='read_committed'",
+            },
+            Library::Aiokafka => Settings {
+                idempotence: "pass enable_idempotence=True",
+                retries: "pass enable_idempotence=True, with which batches do not expire",
+                backoff: "retry_backoff_ms",
+                ..Library::KafkaPython.settings()
+            },
+            Library::Kafkajs => Settings {
+                idempotence: "create the producer with idempotent: true, await each send",
+                retries: "raise retry.retries",
+                acks: "send with acks: -1",
+                commit: "await the work inside eachMessage, and let the library commit",
+                offset_reset: "subscribe with fromBeginning: true",
+                backoff: "retry.maxRetryTime",
+                isolation: "remove readUncommitted: true",
+            },
+            Library::KafkaGo => Settings {
+                idempotence: "use a library with an idempotent producer, which kafka-go's Writer is not",
+                retries: "raise MaxAttempts",
+                acks: "set RequiredAcks: kafka.RequireAll",
+                commit: "call FetchMessage, and CommitMessages after processing",
+                offset_reset: "set StartOffset: kafka.FirstOffset",
+                backoff: "WriteBackoffMax and ReadBackoffMax",
+                isolation: "read with the isolation level read_committed, in a library that drops aborted records",
             },
             Library::Unknown => Settings {
                 idempotence: "turn on the idempotent producer (usually enable.idempotence=true)",

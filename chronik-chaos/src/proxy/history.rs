@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::ops::Range;
 use std::path::Path;
 
 use chronik_proxy::{Observation, Rule, RuleId};
@@ -41,6 +42,14 @@ pub(crate) enum Entry {
     Healed {
         at_us: u64,
     },
+    /// The application has reported these records as processed.
+    Processed(Processed),
+    /// The application's reports could not be read, or one of them was invalid.
+    InvalidReport,
+    /// All processes of the application were killed, and it is started again.
+    Restarted {
+        at_us: u64,
+    },
     /// The application is judged up to here. What it sends while it shuts down follows.
     Ended {
         at_us: u64,
@@ -62,6 +71,13 @@ pub(crate) enum Ending {
     Finished,
     /// The application exited by itself with this status.
     Crashed(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Processed {
+    pub(crate) topic: String,
+    pub(crate) partition: i32,
+    pub(crate) offsets: Range<i64>,
 }
 
 pub(super) struct Writer {

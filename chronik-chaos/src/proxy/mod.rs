@@ -10,6 +10,7 @@ pub(crate) mod check;
 pub(crate) mod driver;
 pub(crate) mod finding;
 pub(crate) mod history;
+mod processed;
 pub(crate) mod report;
 pub(crate) mod scenario;
 mod schedule;

@@ -65,7 +65,16 @@ pub(crate) fn render_text(verdict: &Verdict) -> String {
         ));
     }
 
-    lines.push("  the wire cannot show whether a record was processed, or records that never left the client".into());
+    let checked: Vec<String> = verdict.checked.iter().map(|kind| kind.name()).collect();
+    if checked.is_empty() {
+        lines.push("  checked: nothing".into());
+    } else {
+        lines.push(format!("  checked: {}", checked.join(", ")));
+    }
+    lines.push("  not checked:".into());
+    for gap in &verdict.not_checked {
+        lines.push(format!("    {gap}"));
+    }
     lines.push(format!(
         "  {}",
         Path::new(&verdict.run_dir).join("report.html").display()
@@ -143,13 +152,8 @@ fn render_page(verdict: &Verdict) -> String {
 
     page.add_heading("Checks");
     page.add_table(&tabulate_checks(verdict));
-    page.add_heading("What the wire cannot show");
-    let limits: Vec<String> = verdict
-        .not_checked
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    page.add_list(&limits);
+    page.add_heading("Not checked");
+    page.add_list(&verdict.not_checked);
     page.render()
 }
 
@@ -206,7 +210,8 @@ fn tabulate_checks(verdict: &Verdict) -> Table {
                 Cell::toned(Tone::Bad, severity.name())
             }
             Some(severity) => Cell::toned(Tone::Doubt, severity.name()),
-            None => Cell::toned(Tone::Soft, "not seen"),
+            None if verdict.checked.contains(kind) => Cell::toned(Tone::Good, "checked"),
+            None => Cell::toned(Tone::Soft, "not checked"),
         };
         table.row([Cell::from(kind.name()), result, Cell::from(kind.meaning())]);
     }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use chronik_proxy::Rule;
+use chronik_proxy::{Fault, Rule};
 use serde::{Deserialize, Serialize};
 
 use super::finding::Kind;
@@ -12,7 +12,7 @@ use crate::scenario::ScenarioError;
 use crate::span::Span;
 
 /// The name and the text of each built-in scenario.
-pub(crate) const BUILTIN: [(&str, &str); 5] = [
+pub(crate) const BUILTIN: [(&str, &str); 6] = [
     (
         "lost-acks",
         include_str!("../../scenarios/proxy/lost-acks.toml"),
@@ -33,6 +33,10 @@ pub(crate) const BUILTIN: [(&str, &str); 5] = [
         "rebalances",
         include_str!("../../scenarios/proxy/rebalances.toml"),
     ),
+    (
+        "restarts",
+        include_str!("../../scenarios/proxy/restarts.toml"),
+    ),
 ];
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -49,6 +53,9 @@ pub(crate) struct Scenario {
     pub(crate) duration: Option<Span>,
     pub(crate) recover_max: Span,
     pub(crate) allow: Vec<Kind>,
+    /// The warnings that fail the run.
+    #[serde(default)]
+    pub(crate) fail_on: Vec<Kind>,
     pub(crate) steps: Vec<Step>,
 }
 
@@ -73,6 +80,8 @@ struct ScenarioFile {
     duration: Option<Span>,
     #[serde(default)]
     allow: Vec<Kind>,
+    #[serde(default)]
+    fail_on: Vec<Kind>,
     #[serde(default)]
     step: Vec<StepTable>,
     #[serde(default)]
@@ -123,8 +132,13 @@ impl Scenario {
             duration: None,
             recover_max: DEFAULT_RECOVER_MAX,
             allow: Vec::new(),
+            fail_on: Vec::new(),
             steps: steps.collect(),
         }
+    }
+
+    pub(crate) fn kills_application(&self) -> bool {
+        self.steps.iter().any(|step| step.rule.fault == Fault::Kill)
     }
 
     /// Returns a built-in scenario by its name, or reads a file.
@@ -191,6 +205,7 @@ impl Scenario {
             duration,
             recover_max: file.expect.recover_max.unwrap_or(DEFAULT_RECOVER_MAX),
             allow: file.allow,
+            fail_on: file.fail_on,
             steps,
         })
     }
@@ -322,7 +337,7 @@ mod tests {
                 "one value",
             ),
             ("allow = ['twice']", "written-twice"),
-            ("step = [{ fault = 'kill' }]", "step 1"),
+            ("step = [{ fault = 'wipe' }]", "step 1"),
             ("step = [{ fault = 'duplicate', target = 'n1' }]", "target"),
             (
                 "step = [{ fault = 'duplicate', match.topic = 'a count=1' }]",

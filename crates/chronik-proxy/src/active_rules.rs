@@ -67,6 +67,15 @@ impl ActiveRules {
         self.entries.get(id.0).map_or(0, |entry| entry.injected)
     }
 
+    /// How often the application was to be killed.
+    pub(crate) fn kills(&self) -> u64 {
+        self.entries
+            .iter()
+            .filter(|entry| entry.rule.fault == Fault::Kill)
+            .map(|entry| entry.injected)
+            .sum()
+    }
+
     /// The rule that has taken this broker down.
     pub(crate) fn outage(&self, broker: Option<i32>) -> Option<Selected> {
         let index = self.entries.iter().position(|entry| {

@@ -1,10 +1,11 @@
 //! Derives the events of observations from requests and responses.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use chronik_client::complete_batches;
-use chronik_records::{BatchHeader, Compression, batch, decompress_records, records};
+use chronik_records::{BatchHeader, Compression, Marker, batch, decompress_records, records};
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, ProduceRequest};
 use uuid::Uuid;
 
@@ -13,9 +14,12 @@ use crate::message::{RequestBody, ResponseBody};
 use crate::request::{Partition, Request, printable};
 use crate::shared::Shared;
 use crate::{
-    ErrorCode, Event, FetchedPartition, PartitionOffset, ProducedBatch, RecordHash, Stored,
-    error_codes,
+    Content, Delivered, ErrorCode, Event, FetchedPartition, PartitionOffset, ProducedBatch,
+    RecordHash, Stored, error_codes,
 };
+
+/// The `isolation_level` of a Fetch request.
+const READ_COMMITTED: i8 = 1;
 
 /// Something that a request asks the broker to store. Its event is emitted whether or not a response arrives.
 pub(crate) struct Write {
@@ -328,6 +332,8 @@ fn fetched_partitions(
         high_watermark: -1,
         log_start_offset: -1,
         error: 0,
+        reads_committed: request.isolation_level == READ_COMMITTED,
+        delivered: Vec::new(),
     };
 
     let mut partitions = BTreeMap::new();
@@ -344,22 +350,60 @@ fn fetched_partitions(
     for entry in &response.responses {
         let topic = shared.topic(&entry.topic, entry.topic_id);
         for data in &entry.partitions {
-            let batches = complete_batches(data.records.as_deref().unwrap_or_default());
-            let last = batches.map_while(Result::ok).last();
             let fetched = partitions
                 .entry(topic.partition(data.partition_index))
                 .or_insert_with_key(blank);
-            fetched.next_offset = last.map(|(header, _)| {
-                header
-                    .base_offset
-                    .saturating_add(i64::from(header.last_offset_delta) + 1)
-            });
+            fetched.delivered = list_delivered(data, fetched.reads_committed);
+            fetched.next_offset = fetched.delivered.last().map(|last| last.offsets.end);
             fetched.high_watermark = data.high_watermark;
             fetched.log_start_offset = data.log_start_offset;
             fetched.error = data.error_code;
         }
     }
     partitions.into_values().collect()
+}
+
+/// Classifies batches as a consumer does: a listed transaction is aborted from its first offset to its producer's marker.
+fn list_delivered(data: &PartitionData, reads_committed: bool) -> Vec<Delivered> {
+    let mut aborted: Vec<_> = data.aborted_transactions.iter().flatten().collect();
+    aborted.sort_by_key(|transaction| transaction.first_offset);
+    let mut aborted = aborted.into_iter().peekable();
+    let mut aborting_producers = HashSet::new();
+
+    let mut delivered: Vec<Delivered> = Vec::new();
+    let batches = complete_batches(data.records.as_deref().unwrap_or_default());
+    for (header, bytes) in batches.map_while(Result::ok) {
+        let span = i64::from(header.last_offset_delta) + 1;
+        let offsets = header.base_offset..header.base_offset.saturating_add(span);
+        while let Some(transaction) = aborted.next_if(|next| next.first_offset < offsets.end) {
+            aborting_producers.insert(transaction.producer_id.0);
+        }
+
+        let producer_id = header.producer_id;
+        let content = if let Some(Marker { is_commit, .. }) = Marker::read(&header, bytes) {
+            aborting_producers.remove(&producer_id);
+            Content::Marker {
+                producer_id,
+                is_commit,
+            }
+        } else if header.is_control() || i64::from(header.record_count) != span {
+            Content::Compacted
+        } else if header.is_transactional() && !reads_committed {
+            Content::Uncommitted { producer_id }
+        } else if header.is_transactional() && aborting_producers.contains(&producer_id) {
+            Content::Aborted
+        } else {
+            Content::Records
+        };
+
+        match delivered.last_mut() {
+            Some(last) if last.content == content && last.offsets.end == offsets.start => {
+                last.offsets.end = offsets.end
+            }
+            _ => delivered.push(Delivered { offsets, content }),
+        }
+    }
+    delivered
 }
 
 /// The event for the first request of a connection.

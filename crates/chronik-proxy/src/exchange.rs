@@ -78,7 +78,7 @@ impl Exchange {
     /// of an error.
     pub(crate) fn closes_connection(&self) -> bool {
         match self.fault() {
-            Some(Fault::Disconnect | Fault::LoseResponse) => self.is_confirmed,
+            Some(Fault::Disconnect | Fault::LoseResponse | Fault::Kill) => self.is_confirmed,
             _ => !self.request.expects_response() && !self.refused.is_empty(),
         }
     }

@@ -1,4 +1,7 @@
 //! Reads and writes frames within a memory budget.
+//!
+//! Frames of different sizes have separate budgets, so that large unfinished frames never delay ordinary ones. A frame
+//! reserves its whole length at once, because frames that each held a part could wait for each other forever.
 
 use std::sync::Arc;
 
@@ -9,12 +12,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::failure::Failure;
-use crate::limits::{BUDGET_BYTES, FRAME_TIMEOUT, MAX_FRAME_BYTES};
+use crate::limits::{
+    FRAME_TIMEOUT, LARGE_BUDGET_BYTES, MAX_FRAME_BYTES, MEDIUM_BUDGET_BYTES, MEDIUM_FRAME_BYTES,
+    PROGRESS_BYTES, PROGRESS_TIMEOUT, SMALL_BUDGET_BYTES, SMALL_FRAME_BYTES,
+};
 use crate::message::{LENGTH_BYTES, invalid_request, invalid_response};
-
-/// A buffer starts at no more than this and grows as the bytes arrive, so a declared length alone costs little.
-const FIRST_BUFFER_BYTES: usize = 32 << 10;
-const GROWTH_FACTOR: usize = 8;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Peer {
@@ -26,13 +28,15 @@ pub(crate) enum Peer {
 /// after its response was read.
 pub(crate) struct FrameReader {
     peer: Peer,
-    budget: Arc<Semaphore>,
+    small_budget: Arc<Semaphore>,
+    medium_budget: Arc<Semaphore>,
+    large_budget: Arc<Semaphore>,
 }
 
 /// Returns its memory to the budget when the last slice of the frame is dropped.
 struct Buffer {
     bytes: Vec<u8>,
-    permits: Vec<OwnedSemaphorePermit>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl AsRef<[u8]> for Buffer {
@@ -45,7 +49,9 @@ impl FrameReader {
     pub(crate) fn new(peer: Peer) -> Self {
         Self {
             peer,
-            budget: Arc::new(Semaphore::new(BUDGET_BYTES)),
+            small_budget: Arc::new(Semaphore::new(SMALL_BUDGET_BYTES)),
+            medium_budget: Arc::new(Semaphore::new(MEDIUM_BUDGET_BYTES)),
+            large_budget: Arc::new(Semaphore::new(LARGE_BUDGET_BYTES)),
         }
     }
 
@@ -81,27 +87,38 @@ impl FrameReader {
         prefix: [u8; LENGTH_BYTES],
         total: usize,
     ) -> Result<Bytes, Failure> {
-        let mut buffer = Buffer {
-            bytes: prefix.to_vec(),
-            permits: Vec::new(),
-        };
-        while buffer.bytes.len() < total {
-            let filled = buffer.bytes.len();
-            let step = (filled * GROWTH_FACTOR)
-                .max(FIRST_BUFFER_BYTES)
-                .min(total - filled);
-            let permit = self.budget.clone().acquire_many_owned(step as u32).await;
-            buffer.permits.push(permit.map_err(|_| Failure::Closed)?);
-            buffer.bytes.reserve_exact(step);
+        let mut bytes = Vec::with_capacity(total.min(SMALL_FRAME_BYTES));
+        bytes.extend_from_slice(&prefix);
+        fill(stream, &mut bytes, total.min(SMALL_FRAME_BYTES)).await?;
 
-            let mut part = (&mut *stream).take(step as u64);
-            while part.limit() > 0 {
-                if part.read_buf(&mut buffer.bytes).await? == 0 {
-                    return Err(Failure::Closed);
+        let budget = if total <= SMALL_FRAME_BYTES {
+            &self.small_budget
+        } else if total <= MEDIUM_FRAME_BYTES {
+            &self.medium_budget
+        } else {
+            &self.large_budget
+        };
+        let permit = budget.clone().acquire_many_owned(total as u32).await;
+        let permit = permit.map_err(|_| Failure::Closed)?;
+        bytes.reserve_exact(total - bytes.len());
+
+        while bytes.len() < total {
+            let length = total.min(bytes.len() + PROGRESS_BYTES);
+            match timeout(PROGRESS_TIMEOUT, fill(stream, &mut bytes, length)).await {
+                Ok(result) => result?,
+                // The semaphore gives all its free permits to the first frame that waits.
+                Err(_) if budget.available_permits() == 0 => {
+                    return Err(
+                        self.invalid("it stalled while other connections waited for its memory")
+                    );
                 }
+                Err(_) => {}
             }
         }
-        Ok(Bytes::from_owner(buffer))
+        Ok(Bytes::from_owner(Buffer {
+            bytes,
+            _permit: permit,
+        }))
     }
 
     fn invalid(&self, cause: &str) -> Failure {
@@ -110,6 +127,21 @@ impl FrameReader {
             Peer::Broker => invalid_response(cause),
         }
     }
+}
+
+/// Reads until `bytes` has this length. Cancelling it loses nothing.
+async fn fill(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes: &mut Vec<u8>,
+    length: usize,
+) -> Result<(), Failure> {
+    let mut part = stream.take((length - bytes.len()) as u64);
+    while part.limit() > 0 {
+        if part.read_buf(bytes).await? == 0 {
+            return Err(Failure::Closed);
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn write_frame(
@@ -123,4 +155,60 @@ pub(crate) async fn write_frame(
     Ok(timeout(FRAME_TIMEOUT, writing)
         .await
         .map_err(|_| Failure::Closed)??)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{DuplexStream, duplex};
+    use tokio::task::{JoinSet, yield_now};
+
+    use super::*;
+
+    /// A connection on which only the start of a frame has arrived.
+    async fn start_frame(length: usize, sent: usize) -> (DuplexStream, DuplexStream) {
+        let (mut client, proxy) = duplex(LENGTH_BYTES + sent);
+        client.write_u32(length as u32).await.unwrap();
+        client.write_all(&vec![0; sent]).await.unwrap();
+        (client, proxy)
+    }
+
+    #[tokio::test]
+    async fn unfinished_frames_starve_no_other_client() {
+        let reader = Arc::new(FrameReader::new(Peer::Client));
+        let mut clients = Vec::new();
+        let mut stalled = JoinSet::new();
+        for _ in 0..16 {
+            let (client, mut stream) = start_frame(MAX_FRAME_BYTES, 3 << 20).await;
+            clients.push(client);
+            let reader = Arc::clone(&reader);
+            stalled.spawn(async move { reader.read(&mut stream).await });
+        }
+        yield_now().await;
+
+        for length in [100, 1 << 20] {
+            let (_client, mut stream) = start_frame(length, length).await;
+            assert_eq!(
+                reader.read(&mut stream).await.unwrap().len(),
+                LENGTH_BYTES + length
+            );
+        }
+
+        // The stalled frames also make room for the large frames behind them.
+        let failure = stalled.join_next().await.unwrap().unwrap().unwrap_err();
+        assert!(
+            failure.to_string().contains("other connections waited"),
+            "{failure}"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_slow_frame_may_finish_while_no_other_frame_waits() {
+        let reader = FrameReader::new(Peer::Client);
+        let (mut client, mut stream) = start_frame(100_001, 100_000).await;
+        let (frame, ()) = tokio::join!(reader.read(&mut stream), async {
+            tokio::time::sleep(PROGRESS_TIMEOUT.mul_f32(1.2)).await;
+            client.write_u8(0).await.unwrap();
+        });
+        assert!(frame.is_ok());
+    }
 }

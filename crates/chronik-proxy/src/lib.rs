@@ -37,7 +37,8 @@ pub use config::{Config, ConnectorSource};
 pub use error_codes::legal_errors;
 pub use names::{Api, ErrorCode};
 pub use observation::{
-    Event, FetchedPartition, Observation, PartitionOffset, ProducedBatch, RecordHash, Stored,
+    Content, Delivered, Event, FetchedPartition, Observation, PartitionOffset, ProducedBatch,
+    RecordHash, Stored,
 };
 pub use proxy::{Proxy, StartError};
 pub use rule::{Fault, Match, Rule, RuleError};

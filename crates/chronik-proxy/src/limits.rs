@@ -4,7 +4,18 @@ use std::time::Duration;
 
 /// Kafka's default for `socket.request.max.bytes`.
 pub(crate) const MAX_FRAME_BYTES: usize = 100 << 20;
-/// The size of each of three budgets that all connections share: requests, responses, and their decoded forms.
+/// A frame up to this size is read before it takes memory from a budget.
+pub(crate) const SMALL_FRAME_BYTES: usize = 32 << 10;
+/// Above the largest request that a client sends with its default settings.
+pub(crate) const MEDIUM_FRAME_BYTES: usize = 2 << 20;
+/// The budgets for small, medium and large frames. Requests and responses each have their own three.
+pub(crate) const SMALL_BUDGET_BYTES: usize = 16 << 20;
+pub(crate) const MEDIUM_BUDGET_BYTES: usize = 64 << 20;
+pub(crate) const LARGE_BUDGET_BYTES: usize = 208 << 20;
+/// While other frames wait for its budget, a frame must grow by this many bytes within each `PROGRESS_TIMEOUT`.
+pub(crate) const PROGRESS_BYTES: usize = 256 << 10;
+pub(crate) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The budget for the decoded forms of all requests and responses.
 pub(crate) const BUDGET_BYTES: usize = 256 << 20;
 /// Enough for a Fetch of 35,000 partitions.
 pub(crate) const MAX_REQUEST_FIELDS: usize = 250_000;

@@ -1,5 +1,7 @@
 //! What the proxy saw. Keys and values appear only as hashes, and logins not at all.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Api, RuleId};
@@ -135,6 +137,38 @@ pub struct FetchedPartition {
     /// -1 if the response does not tell.
     pub log_start_offset: i64,
     pub error: i16,
+    /// The request had the isolation level `read_committed`.
+    #[serde(default)]
+    pub reads_committed: bool,
+    /// In offset order. The first range can begin before the offset that the client asked for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delivered: Vec<Delivered>,
+}
+
+/// Consecutive batches of a Fetch response with the same kind of content.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Delivered {
+    pub offsets: Range<i64>,
+    pub content: Content,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Content {
+    /// Every offset holds a record that is committed, or that belongs to no transaction.
+    Records,
+    /// Compaction has removed the records at some of the offsets.
+    Compacted,
+    /// Records of a transaction, fetched with `read_uncommitted`. The producer's next marker tells their outcome.
+    Uncommitted {
+        producer_id: i64,
+    },
+    /// Records that the response lists as aborted. The client's library must drop them.
+    Aborted,
+    Marker {
+        producer_id: i64,
+        is_commit: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

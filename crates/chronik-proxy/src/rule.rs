@@ -15,7 +15,7 @@ use crate::{Api, ErrorCode, error_codes, legal_errors};
 
 const MAX_TIME: Duration = Duration::from_secs(3600);
 const FAULT_NAMES: &str =
-    "error, lose_response, delay, throttle, disconnect, blackhole, duplicate or rebalance";
+    "error, lose_response, delay, throttle, disconnect, blackhole, duplicate, rebalance or kill";
 
 /// Written as the fault's name and `key=value` pairs: `lose_response api=produce topic=orders percent=5`.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,6 +47,8 @@ pub enum Fault {
     /// Leaves the group in the member's name just before its heartbeat or, with `redeliver`, just before its commit. The
     /// coordinator then refuses that commit, so the records are consumed again.
     Rebalance { redeliver: bool },
+    /// Forwards the request and never answers it. The proxy's caller kills the application when it observes this fault.
+    Kill,
 }
 
 /// The conditions that a request must all meet. In a name, `*` stands for any text.
@@ -76,6 +78,7 @@ impl Fault {
             Self::Blackhole => "blackhole",
             Self::Duplicate => "duplicate",
             Self::Rebalance { .. } => "rebalance",
+            Self::Kill => "kill",
         }
     }
 
@@ -83,7 +86,7 @@ impl Fault {
     pub(crate) fn hides_write(self) -> bool {
         match self {
             Self::Error { code } => error_codes::follows_append(code),
-            Self::LoseResponse | Self::Duplicate => true,
+            Self::LoseResponse | Self::Duplicate | Self::Kill => true,
             _ => false,
         }
     }
@@ -99,9 +102,11 @@ impl Fault {
             Self::Rebalance { redeliver: true } => {
                 api.is_any(&[ApiKey::OffsetCommit, ApiKey::TxnOffsetCommit])
             }
-            Self::LoseResponse | Self::Delay { .. } | Self::Disconnect | Self::Blackhole => {
-                !api.is_sasl()
-            }
+            Self::LoseResponse
+            | Self::Delay { .. }
+            | Self::Disconnect
+            | Self::Blackhole
+            | Self::Kill => !api.is_sasl(),
         }
     }
 
@@ -132,7 +137,7 @@ impl Fault {
             }
             // Only brokers send the later versions.
             (Self::Error { .. }, RequestBody::AddPartitionsToTxn(_)) => request.version <= 3,
-            (Self::LoseResponse | Self::Delay { .. } | Self::Duplicate, _) => {
+            (Self::LoseResponse | Self::Delay { .. } | Self::Duplicate | Self::Kill, _) => {
                 request.expects_response()
             }
             (Self::Rebalance { .. }, _) => request.member().is_some(),
@@ -255,6 +260,9 @@ impl Rule {
         let is_selected = match self.matches.api {
             Some(selected) => selected == api,
             None if self.fault == Fault::LoseResponse => api.is_write(),
+            None if self.fault == Fault::Kill => {
+                api.is_any(&[ApiKey::OffsetCommit, ApiKey::EndTxn])
+            }
             // Otherwise every rule with a count would be spent on the first request of a connection.
             None => !api.is_any(&[ApiKey::ApiVersions]),
         };
@@ -380,6 +388,7 @@ impl FromStr for Rule {
             "disconnect" => Fault::Disconnect,
             "blackhole" => Fault::Blackhole,
             "duplicate" => Fault::Duplicate,
+            "kill" => Fault::Kill,
             "rebalance" => Fault::Rebalance {
                 redeliver: settings.take("redeliver")?.unwrap_or(false),
             },
@@ -389,7 +398,7 @@ impl FromStr for Rule {
                 )));
             }
         };
-        let rule = Self {
+        let mut rule = Self {
             fault,
             matches: Match {
                 api: settings.take("api")?,
@@ -401,6 +410,10 @@ impl FromStr for Rule {
             percent: settings.take("percent")?,
             count: settings.take("count")?,
         };
+        if fault == Fault::Kill {
+            // An application that is killed at every request would make no progress.
+            rule.count = rule.count.or(Some(1));
+        }
 
         if let Some(key) = settings.0.keys().next() {
             return Err(RuleError(format!(

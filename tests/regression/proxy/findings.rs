@@ -13,7 +13,7 @@ const LOST_ACK: &str = "lose_response api=produce count=1";
 const REBALANCE: &str = "rebalance redeliver=true count=1";
 
 /// The pairs of applications in `mistakes.py`.
-const PAIRS: [Pair; 8] = [
+const PAIRS: [Pair; 9] = [
     Pair::new("abandoned", SAFETY, Some(REFUSED_PRODUCE)),
     Pair::new("reordered", SAFETY, Some(REFUSED_PRODUCE)),
     Pair::new("commit-past-fetch", SAFETY, None),
@@ -21,7 +21,12 @@ const PAIRS: [Pair; 8] = [
     Pair::new("crashed", LIVENESS, Some(REBALANCE)),
     Pair::new("skipped", WARNING, None),
     Pair::new("resent", WARNING, Some(LOST_ACK)),
-    Pair::new("weak-acks", WARNING, None),
+    Pair::new("no-idempotence", WARNING, Some("duplicate count=1")),
+    Pair::new(
+        "weak-acks",
+        WARNING,
+        Some("delay time=1ms api=produce count=1"),
+    ),
 ];
 
 struct Pair {
@@ -69,7 +74,7 @@ fn a_lost_acknowledgement_duplicates_an_order_unless_the_producer_is_idempotent(
 }
 
 #[test]
-#[ignore = "full: runs eighteen applications"]
+#[ignore = "full: runs twenty applications"]
 fn only_the_faulty_application_has_each_finding_on_chronik() {
     check_all_pairs(&Brokers::chronik(1));
 }

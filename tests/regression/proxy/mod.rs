@@ -4,6 +4,7 @@ mod command;
 mod findings;
 mod harness;
 mod ledger;
+mod libraries;
 mod scenarios;
 mod transparency;
 mod wire;

@@ -392,7 +392,7 @@ pub(crate) fn go(folder: &str) -> Command {
 pub(crate) fn node(script: &str) -> Command {
     let dir = build(
         "node",
-        &["package.json", "copy.mjs", "secured.mjs"],
+        &["package.json", "copy.mjs", "shop.mjs", "secured.mjs"],
         npm_install,
     );
     let mut command = toolchain("node", "nodejs");

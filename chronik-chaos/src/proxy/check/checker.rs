@@ -3,14 +3,18 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
-use chronik_proxy::{Api, Event, Fault, Observation, ProducedBatch, RuleId};
+use chronik_proxy::{Api, Event, Fault, Observation, ProducedBatch, RuleId, Stored};
 use kafka_protocol::messages::ApiKey;
 
 use super::cases::{Case, Cases, Origin, name_partition, sanitize};
+use super::copies::Copies;
+use super::coverage::{self, Roles};
+use super::deliveries::Deliveries;
 use super::joins::Joins;
 use super::reads::Reads;
 use super::recovery::{Activity, Recovery};
-use super::verdict::{FaultResult, NOT_CHECKED, Traffic, Verdict};
+use super::transactions::Transactions;
+use super::verdict::{FaultResult, Traffic, Verdict};
 use super::writes::{Deadline, Writes};
 use crate::proxy::finding::{Finding, Kind, Library, Severity};
 use crate::proxy::history::{Ending, Entry, Header};
@@ -44,6 +48,14 @@ pub(crate) struct Checker {
     traffic: Traffic,
     writes: Writes,
     reads: Reads,
+    copies: Copies,
+    deliveries: Deliveries,
+    transactions: Transactions,
+    roles: Roles,
+    is_kill_due: bool,
+    restarted_us: Option<u64>,
+    /// When the first request of the latest connection arrived.
+    connected_us: u64,
     joins: Joins,
     /// A fault has failed a request other than a write, and so may itself have kept a consumer from fetching.
     may_have_blocked_consumer: bool,
@@ -79,6 +91,13 @@ impl Checker {
             traffic: Traffic::default(),
             writes: Writes::default(),
             reads: Reads::default(),
+            copies: Copies::default(),
+            deliveries: Deliveries::default(),
+            transactions: Transactions::default(),
+            roles: Roles::default(),
+            is_kill_due: false,
+            restarted_us: None,
+            connected_us: 0,
             joins: Joins::default(),
             may_have_blocked_consumer: false,
             late_group: None,
@@ -117,6 +136,9 @@ impl Checker {
                     self.recovery.expect_commit(rule);
                 }
             }
+            Entry::Processed(processed) => self.deliveries.observe_processed(&processed),
+            Entry::InvalidReport => self.deliveries.observe_invalid_report(),
+            Entry::Restarted { at_us } => self.observe_restart(at_us),
             Entry::Ended { at_us, ending } => {
                 self.retry_deadline = match ending {
                     Ending::Finished => Deadline::Passed,
@@ -129,6 +151,27 @@ impl Checker {
             }
             Entry::Closed => self.is_complete = true,
         }
+    }
+
+    fn observe_restart(&mut self, at_us: u64) {
+        self.is_kill_due = false;
+        self.restarted_us = Some(at_us);
+
+        // A killed application cannot retry, and its consumers have to join again.
+        self.writes = Writes::default();
+        self.joins = Joins::default();
+        self.copies.observe_restart(at_us);
+        self.deliveries.observe_restart(at_us);
+        self.transactions.observe_restart();
+        self.recovery.observe_restart(Origin {
+            requested_us: at_us,
+            ..self.latest_hit.clone().unwrap_or_default()
+        });
+    }
+
+    fn is_from_killed_process(&self, origin: &Origin) -> bool {
+        self.restarted_us
+            .is_some_and(|restarted_us| origin.requested_us < restarted_us)
     }
 
     fn observe(&mut self, observation: &Observation) {
@@ -174,6 +217,8 @@ impl Checker {
             *self.requests_by_broker.entry(broker).or_default() += 1;
         }
         self.recovery.observe(&origin, event);
+        self.roles.observe(event);
+        self.copies.observe(&origin, event, &mut self.cases);
         // A consumer that starts during the shutdown is no part of the run.
         if self.ending.is_none() || !matches!(event, Event::Joining { .. }) {
             self.joins.observe(&origin, event);
@@ -186,9 +231,14 @@ impl Checker {
             origin.rule = origin.rule.or(hit.rule);
         }
         self.reads.observe(&origin, event, &mut self.cases);
+        self.deliveries.observe(&origin, event);
+        for commit in self.transactions.observe(&origin, event, &mut self.cases) {
+            self.deliveries.observe_commit(&origin, &commit);
+        }
     }
 
     fn observe_client(&mut self, origin: &Origin, software: Option<&str>) {
+        self.connected_us = origin.requested_us;
         self.latest_hit.get_or_insert_with(|| origin.clone());
         if self.clients.len() >= CLIENTS_MAX {
             return;
@@ -215,12 +265,17 @@ impl Checker {
             self.recovery.observe_outage(origin);
         }
         self.recovery.observe_fault(origin, fault, api);
+        self.cases.mark_exercised(Kind::Stalled);
+        self.cases.mark_exercised(Kind::Crashed);
+        if fault == Fault::Kill && !self.is_from_killed_process(origin) {
+            self.is_kill_due = true;
+        }
 
         let is_write = api.is_some_and(|api| api.is_any(&[ApiKey::Produce]));
         if !is_write
             && matches!(
                 fault,
-                Fault::Error { .. } | Fault::Disconnect | Fault::Blackhole
+                Fault::Error { .. } | Fault::Disconnect | Fault::Blackhole | Fault::Kill
             )
         {
             self.may_have_blocked_consumer = true;
@@ -247,6 +302,21 @@ impl Checker {
             );
         }
 
+        if let Some(copy) = batch.duplicate {
+            self.cases.mark_exercised(Kind::NoIdempotence);
+            if let Stored::At(offset) = copy
+                && copy != batch.stored
+            {
+                let partition = name_partition(&batch.topic, batch.partition);
+                let detail = format!(
+                    "the application sent the batch once, and the proxy's own copy was stored at offset {offset}"
+                );
+                self.cases
+                    .add(Kind::NoIdempotence, origin, Some(partition), detail);
+            }
+        }
+
+        self.cases.mark_exercised(Kind::WeakAcks);
         if batch.acks != -1
             && let Some(client) = self.clients.get_mut(&origin.client)
             && !client.has_weak_acks
@@ -265,7 +335,9 @@ impl Checker {
                 .add(Kind::WeakAcks, &origin, Some(partition), detail);
         }
 
-        self.writes.observe(origin, batch, &mut self.cases);
+        if !self.is_from_killed_process(origin) {
+            self.writes.observe(origin, batch, &mut self.cases);
+        }
     }
 
     /// Reports the activities of a running application that have not resumed in time. Returns which retries are overdue.
@@ -314,6 +386,17 @@ impl Checker {
 
     pub(crate) fn has_seen_client(&self) -> bool {
         self.latest_hit.is_some()
+    }
+
+    /// Whether a `kill` fault has hit a request of the running application.
+    pub(crate) fn is_kill_due(&self) -> bool {
+        self.is_kill_due
+    }
+
+    /// The time of the latest restart, until the application has connected again.
+    pub(crate) fn restarting_since_us(&self) -> Option<u64> {
+        self.restarted_us
+            .filter(|restarted_us| *restarted_us > self.connected_us)
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -400,10 +483,13 @@ impl Checker {
     }
 
     pub(crate) fn finish(mut self, run_dir: &Path) -> Verdict {
+        self.copies.finish(&mut self.cases);
         // These checks conclude from what did not happen, which only a complete history shows.
         if self.is_complete {
             self.writes.finish(&self.retry_deadline, &mut self.cases);
             self.reads.finish(&mut self.cases);
+            self.deliveries.finish(&mut self.cases);
+            self.transactions.finish(&mut self.cases);
         }
         let has_never_worked =
             self.latest_problem_us.is_some() && !self.recovery.has_seen_success();
@@ -437,6 +523,8 @@ impl Checker {
 
         Verdict {
             outcome,
+            checked: coverage::list_checked(&self.cases),
+            not_checked: coverage::list_not_checked(&self.cases, self.roles),
             interrupted: self.ending == Some(Ending::Interrupted),
             scenario: self.header.scenario.name,
             target: self.header.target,
@@ -448,21 +536,22 @@ impl Checker {
             inconclusive_reasons,
             problems: self.problems,
             traffic: self.traffic,
-            not_checked: NOT_CHECKED,
         }
     }
 
     fn explain(&self, case: &Case) -> Finding {
         let client = self.clients.get(&case.origin.client);
         let library = client.map_or(Library::Unknown, |client| client.library);
-        let is_allowed = self.header.scenario.allow.contains(&case.kind);
+        let scenario = &self.header.scenario;
+        let severity = match case.kind.severity() {
+            _ if scenario.allow.contains(&case.kind) => Severity::Allowed,
+            Severity::Warning if scenario.fail_on.contains(&case.kind) => Severity::Safety,
+            Severity::Warning if self.cases.harmful.contains(&case.kind) => Severity::Safety,
+            severity => severity,
+        };
         Finding {
             name: case.kind,
-            severity: if is_allowed {
-                Severity::Allowed
-            } else {
-                case.kind.severity()
-            },
+            severity,
             client: case.origin.client.clone(),
             library,
             record: case.record.clone(),
@@ -505,7 +594,12 @@ impl Checker {
             reasons.push("the application neither wrote nor fetched successfully".into());
         }
 
-        if let Some(group) = self.joining_group() {
+        // A restarted job may find that its work is done, and exit without a fetch.
+        let has_finished_after_restart =
+            self.restarted_us.is_some() && self.ending == Some(Ending::Finished);
+        if let Some(group) = self.joining_group()
+            && !has_finished_after_restart
+        {
             reasons.push(format!(
                 "a consumer tried to join group {group} and never fetched; check that its topics exist and that no other \
                  member holds their partitions, or raise --start-max"
@@ -533,6 +627,13 @@ impl Checker {
             if !self.header.scenario.allow.contains(kind) && !self.cases.totals.contains_key(kind) {
                 reasons.push(format!("{} is undecided: {reason}", kind.name()));
             }
+        }
+
+        if reasons.is_empty()
+            && let Some(reason) =
+                coverage::explain_empty_run(&self.cases, self.roles, &self.header.scenario)
+        {
+            reasons.push(format!("nothing could be checked: {reason}"));
         }
         reasons
     }

@@ -73,10 +73,15 @@ impl Reads {
                 is_stored: true,
                 ..
             } => {
-                if let Some(state) = self.find(topic, *partition, cases)
-                    && let Some(position) = state.position
-                    && *offset > position.max(state.listed).max(state.committed)
-                {
+                let Some(state) = self.find(topic, *partition, cases) else {
+                    return;
+                };
+                let Some(position) = state.position else {
+                    return;
+                };
+
+                cases.mark_exercised(Kind::CommitPastFetch);
+                if *offset > position.max(state.listed).max(state.committed) {
                     state.suspect = Some(SuspectCommit {
                         origin: origin.clone(),
                         group: sanitize(group),
@@ -141,6 +146,7 @@ impl Partition {
                 }
             }
 
+            cases.mark_exercised(Kind::Skipped);
             let expected = position.max(self.committed).max(fetched.log_start_offset);
             // A consumer cannot go on beyond the end of the log: it has to reset its position.
             let is_in_range = fetched.error != ResponseError::OffsetOutOfRange.code();

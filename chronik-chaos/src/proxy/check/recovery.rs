@@ -90,6 +90,19 @@ impl Recovery {
         }
     }
 
+    /// A restarted consumer has to fetch again, but it may have no input left from which to write.
+    pub(super) fn observe_restart(&mut self, origin: Origin) {
+        let has_consumed = self.successes.contains_key(&Activity::Consuming)
+            || self.interrupted.contains_key(&Activity::Consuming);
+        let activity = if has_consumed {
+            Activity::Consuming
+        } else {
+            Activity::Producing
+        };
+        self.interrupted = BTreeMap::from([(activity, origin)]);
+        self.latest_transactional_write = None;
+    }
+
     /// Acknowledged writes and aborts do not show that a transactional application works. If it has written since its
     /// latest commit when the faults end, it has to commit again.
     pub(super) fn expect_commit(&mut self, rule: RuleId) {

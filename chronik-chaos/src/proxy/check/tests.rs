@@ -1,10 +1,13 @@
 //! Histories of faulty applications, and of correct ones that look similar.
 
+mod consumers;
+mod duplicates;
+
 use std::path::Path;
 
 use chronik_proxy::{
-    Api, Event, FetchedPartition, Observation, PartitionOffset, ProducedBatch, RecordHash, RuleId,
-    Stored,
+    Api, Content, Delivered, Event, FetchedPartition, Observation, PartitionOffset, ProducedBatch,
+    RecordHash, RuleId, Stored,
 };
 use proptest::prelude::*;
 
@@ -82,6 +85,11 @@ fn fetch(from: i64, until: i64) -> Event {
         high_watermark: 1000,
         log_start_offset: 0,
         error: 0,
+        reads_committed: true,
+        delivered: vec![Delivered {
+            offsets: from..until,
+            content: Content::Records,
+        }],
     };
     Event::Fetch {
         partitions: vec![partition],
@@ -127,6 +135,10 @@ impl Run {
     fn new(fault: &str, allow: &[Kind]) -> Run {
         let mut scenario = Scenario::from_rules(&[fault.parse().unwrap()]);
         scenario.allow = allow.to_vec();
+        Run::of(scenario)
+    }
+
+    fn of(scenario: Scenario) -> Run {
         let rule = scenario.steps[0].rule.clone();
         let mut checker = Checker::new(Header {
             scenario,
@@ -290,8 +302,8 @@ fn a_request_that_is_read_after_its_retry_is_not_abandoned() {
 }
 
 #[test]
-fn a_duplicated_batch_counts_only_at_a_second_offset() {
-    for (offset, expected) in [(0, vec![]), (1, vec![Kind::WrittenTwice])] {
+fn the_copy_that_the_proxy_sent_is_only_a_warning() {
+    for (offset, expected) in [(0, vec![]), (1, vec![Kind::NoIdempotence])] {
         let batch = ProducedBatch {
             duplicate: Some(Stored::At(offset)),
             ..acknowledged(&[A], 0)
@@ -325,16 +337,6 @@ fn an_aborted_transaction_may_drop_or_repeat_its_records() {
         ..batch
     });
     assert_eq!(check_writes(batches), []);
-}
-
-#[test]
-fn identical_records_without_idempotence_are_inconclusive() {
-    let run = Run::with_batches([
-        acknowledged(&[A], 0),
-        unanswered(&[A], 1),
-        acknowledged(&[A], 2),
-    ]);
-    assert_eq!(run.end(Ending::Finished).outcome, Outcome::Inconclusive);
 }
 
 #[test]
@@ -378,7 +380,10 @@ fn the_application_may_send_a_record_again_later_and_to_another_partition() {
     };
 
     assert_eq!(check_writes([refused(&[A]), again.clone()]), []);
-    assert_eq!(check_writes([unanswered(&[A], 0), again]), [Kind::Resent]);
+    assert_eq!(
+        check_writes([unanswered(&[A], 0), again]),
+        [Kind::WrittenTwice]
+    );
 }
 
 #[test]

@@ -10,15 +10,6 @@ use crate::output::count_noun;
 use crate::proxy::finding::{Finding, Kind};
 use crate::verdict::Outcome;
 
-/// What the wire cannot show.
-pub(super) const NOT_CHECKED: &[&str] = &[
-    "Whether a delivered record was processed. A commit before the work looks like a commit after it.",
-    "Records that never left the client, for example because they expired in its buffer while a broker was down.",
-    "Whether the application kept an abandoned record elsewhere, or reported the failure to its own caller.",
-    "Whether the work of an aborted transaction was repeated, or that of a committed one was done again.",
-    "One client that hangs while another client of the application keeps doing the same kind of work.",
-];
-
 #[derive(Debug, Serialize)]
 pub(crate) struct Verdict {
     pub(crate) outcome: Outcome,
@@ -36,7 +27,10 @@ pub(crate) struct Verdict {
     /// Trouble that the proxy itself had, such as a refused login.
     pub(crate) problems: Vec<String>,
     pub(crate) traffic: Traffic,
-    pub(crate) not_checked: &'static [&'static str],
+    /// The findings that this run has made, or would have made.
+    pub(crate) checked: Vec<Kind>,
+    /// The other findings, as `NAME, NAME: REASON`, and then the mistakes that no run can show.
+    pub(crate) not_checked: Vec<String>,
 }
 
 /// What became of one step. Times count from the start of the proxy.

@@ -1,19 +1,17 @@
-//! Follows each record that was not acknowledged, to find `abandoned`, `written-twice`, `reordered` and `resent`.
+//! Follows each record that was not acknowledged, to find `abandoned` and `reordered`.
 //!
-//! Records carry no id. A library's retry has the same partition, content and timestamp as the first attempt, while a
-//! record that the application sends again has only the same key and value. Two different records can also be equal in
-//! all of that. Such *twins* never lead to a finding.
+//! Records carry no id. A retry has the key and the value of the first attempt, but some libraries give it a new timestamp.
+//! Two different records can also be equal. Such *twins* never lead to a finding.
 //!
 //! Transactional records are not followed. The broker deduplicates them, a transaction with a failed record cannot commit,
 //! and after an abort the application may rightly send them again or not at all.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::rc::Rc;
-use std::time::{Duration, UNIX_EPOCH};
 
 use chronik_proxy::{ErrorCode, ProducedBatch, RecordHash, Stored};
 
-use super::cases::{Cases, Origin, name_partition, sanitize};
+use super::cases::{Cases, Origin, add_timestamp, describe_failure, name_partition};
 use crate::proxy::finding::Kind;
 
 pub(super) const UNACKNOWLEDGED_MAX: usize = 100_000;
@@ -22,17 +20,15 @@ const RECENT_RECORDS_MAX: usize = 200_000;
 const TWIN_BATCHES: usize = 16;
 /// How long a run waits for the retry of a record that is stored already, and that the client may therefore give up.
 const OPTIONAL_RETRY_US: u64 = 5_000_000;
-/// The start of the year 10000, from which on a timestamp has no date.
-const TIMESTAMP_MS_MAX: u64 = 253_402_300_800_000;
 
 /// What the records of one batch have in common.
 struct Batch {
     origin: Origin,
-    topic: String,
     /// `TOPIC/PARTITION`.
     partition: Rc<str>,
     /// The id and the epoch of an idempotent producer.
     producer: Option<(i64, i16)>,
+    base_sequence: i32,
     stored: Stored,
     error: Option<i16>,
 }
@@ -49,8 +45,6 @@ struct Attempt {
 struct Unacknowledged {
     first: Attempt,
     latest: Attempt,
-    /// The latest attempt that the broker is known to have stored.
-    stored: Option<Attempt>,
     may_be_stored: bool,
     has_twin: bool,
 }
@@ -60,7 +54,13 @@ struct Unacknowledged {
 struct Payload {
     records: HashMap<(Rc<str>, RecordHash), Unacknowledged>,
     last_sent_us: u64,
-    last_stored: Option<Attempt>,
+}
+
+/// The records of a batch that have a twin which is equal in everything, or in key and value.
+#[derive(Default)]
+struct Twins {
+    records: HashSet<RecordHash>,
+    payloads: HashSet<u64>,
 }
 
 struct StoredRecord {
@@ -101,20 +101,17 @@ impl Attempt {
         self.batch.origin.requested_us
     }
 
-    /// A client retries after it has received the error, or on a new connection.
     fn can_be_retry_of(&self, failed: &Attempt) -> bool {
         let this = &self.batch.origin;
         let failed = &failed.batch.origin;
-        if this.connection == failed.connection {
-            this.requested_us > failed.requested_us && this.requested_us >= failed.answered_us
-        } else {
-            this.requested_us > failed.requested_us && this.client == failed.client
-        }
+        this.can_follow_failure_of(failed) && this.client == failed.client
     }
 
-    /// Within one epoch of an idempotent producer, the broker rules out duplicates and keeps the order.
+    /// The broker keeps the order of an idempotent producer whose retry has the same epoch and sequence number.
     fn shares_sequence_with(&self, other: &Attempt) -> bool {
-        self.batch.producer.is_some() && self.batch.producer == other.batch.producer
+        self.batch.producer.is_some()
+            && self.batch.producer == other.batch.producer
+            && self.batch.base_sequence == other.batch.base_sequence
     }
 
     fn describe_record(&self) -> String {
@@ -123,18 +120,7 @@ impl Attempt {
             Some(offset) => text.push_str(&format!(" offset {offset}")),
             None => text.push_str(&format!(" record {} of its batch", self.index + 1)),
         }
-        if let Ok(ms @ ..TIMESTAMP_MS_MAX) = u64::try_from(self.record.timestamp_ms) {
-            let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms));
-            text.push_str(&format!(", timestamp {time}"));
-        }
-        text
-    }
-
-    fn describe_failure(&self) -> String {
-        match self.batch.error {
-            Some(code) => format!("the client got {}", ErrorCode(code)),
-            None => "the client got no response".to_owned(),
-        }
+        add_timestamp(text, self.record.timestamp_ms)
     }
 
     fn report(&self, kind: Kind, detail: String, cases: &mut Cases) {
@@ -157,27 +143,6 @@ impl Unacknowledged {
         };
         is_retriable && !self.may_be_stored
     }
-
-    fn check_written_twice(&self, retry: &Attempt, cases: &mut Cases) {
-        let Some(original) = &self.stored else { return };
-        let Some(offset) = retry.offset() else { return };
-        if original.offset() == Some(offset) || retry.shares_sequence_with(original) {
-            return;
-        }
-
-        if !self.has_twin {
-            let detail = format!(
-                "{}, and its retry was stored again at offset {offset}",
-                original.describe_failure()
-            );
-            original.report(Kind::WrittenTwice, detail, cases);
-        } else if retry.batch.producer.is_none() {
-            cases.add_doubt(
-                Kind::WrittenTwice,
-                "a producer without idempotence sends identical records, which cannot be told from retries; give each record a unique key, value or header",
-            );
-        }
-    }
 }
 
 impl Writes {
@@ -187,12 +152,8 @@ impl Writes {
         }
 
         let attempts = list_attempts(origin, produced);
-        if let Some(Stored::At(copy @ 0..)) = produced.duplicate {
-            check_duplicate(&attempts, copy, cases);
-        }
-
         let has_failed = !is_successful(produced);
-        let mut twins = HashSet::new();
+        let mut twins = Twins::default();
         if has_failed
             || attempts
                 .iter()
@@ -206,8 +167,10 @@ impl Writes {
         let mut failed = Vec::new();
         for attempt in attempts {
             let mut state = self.take_state(&attempt);
-            state.has_twin |= twins.contains(&attempt.record);
-            state.check_written_twice(&attempt, cases);
+            state.has_twin |= twins.records.contains(&attempt.record);
+            if state.first.record != attempt.record {
+                state.has_twin |= twins.payloads.contains(&attempt.record.payload);
+            }
 
             if attempt.offset().is_some() {
                 let first_sent_us = state.first.sent_us();
@@ -218,11 +181,13 @@ impl Writes {
                     attempt: attempt.clone(),
                     first_sent_us,
                 });
-                state.stored = Some(attempt.clone());
             }
             if has_failed {
                 state.may_be_stored |= produced.stored != Stored::No;
                 state.latest = attempt;
+                if state.needs_retry() {
+                    cases.mark_exercised(Kind::Abandoned);
+                }
                 failed.push(state);
             }
         }
@@ -237,16 +202,20 @@ impl Writes {
     }
 
     /// Returns the records that occur twice in this batch, or that were acknowledged shortly before it.
-    fn find_twins(&self, attempts: &[Attempt]) -> HashSet<RecordHash> {
-        let mut twins = HashSet::new();
+    fn find_twins(&self, attempts: &[Attempt]) -> Twins {
+        let mut twins = Twins::default();
         let Some(first) = attempts.first() else {
             return twins;
         };
 
         let mut records = HashSet::new();
+        let mut payloads = HashSet::new();
         for attempt in attempts {
             if !records.insert(attempt.record) {
-                twins.insert(attempt.record);
+                twins.records.insert(attempt.record);
+            }
+            if !payloads.insert(attempt.record.payload) {
+                twins.payloads.insert(attempt.record.payload);
             }
         }
 
@@ -254,9 +223,10 @@ impl Writes {
         for StoredRecord { attempt, .. } in self.recent.iter().rev() {
             if attempt.batch.error == Some(0)
                 && attempt.sent_us() < first.sent_us()
-                && records.contains(&attempt.record)
+                && payloads.contains(&attempt.record.payload)
             {
-                twins.insert(attempt.record);
+                twins.records.insert(attempt.record);
+                twins.payloads.insert(attempt.record.payload);
             }
             batches += usize::from(attempt.index == 0);
             if batches == TWIN_BATCHES {
@@ -271,7 +241,6 @@ impl Writes {
         let mut state = Unacknowledged {
             first: attempt.clone(),
             latest: attempt.clone(),
-            stored: None,
             may_be_stored: false,
             has_twin: false,
         };
@@ -280,11 +249,16 @@ impl Writes {
         };
 
         payload.last_sent_us = payload.last_sent_us.max(attempt.sent_us());
-        if attempt.offset().is_some() {
-            payload.last_stored = Some(attempt.clone());
-        }
 
-        let key = (Rc::clone(&attempt.batch.partition), attempt.record);
+        let mut key = (Rc::clone(&attempt.batch.partition), attempt.record);
+        // A retry with a new timestamp or new headers is recognized if only one record can be its original.
+        if payload.records.len() == 1
+            && let Some((only_key, only)) = payload.records.iter().next()
+            && only.latest.batch.partition == attempt.batch.partition
+            && attempt.can_be_retry_of(&only.latest)
+        {
+            key = only_key.clone();
+        }
         if let Some(known) = payload.records.remove(&key) {
             self.unacknowledged_count -= 1;
             state = known;
@@ -333,6 +307,7 @@ impl Writes {
             let Some(key) = retry.record.key else {
                 continue;
             };
+            cases.mark_exercised(Kind::Reordered);
             let Some(later) = newest_by_key.get(&key) else {
                 continue;
             };
@@ -344,7 +319,7 @@ impl Writes {
             {
                 let detail = format!(
                     "{}, and before its retry a later record with the same key was stored at offset {offset}",
-                    first.describe_failure()
+                    describe_failure(first.batch.error)
                 );
                 cases.add(
                     Kind::Reordered,
@@ -376,12 +351,11 @@ impl Writes {
                 && retry.batch.partition == latest.batch.partition
                 && retry.can_be_retry_of(latest)
             {
-                state.check_written_twice(retry, cases);
                 continue;
             }
 
             if self.unacknowledged_count >= UNACKNOWLEDGED_MAX {
-                for kind in [Kind::Abandoned, Kind::WrittenTwice] {
+                for kind in [Kind::Abandoned, Kind::Reordered] {
                     cases.add_doubt(kind, "too many records were unacknowledged to follow them all; lower the rate or shorten the faults");
                 }
                 return;
@@ -390,7 +364,6 @@ impl Writes {
             let payload = self.payloads.entry(latest.record.payload).or_default();
             if let Some(retry) = early_retry {
                 payload.last_sent_us = payload.last_sent_us.max(retry.sent_us());
-                payload.last_stored = Some(retry.clone());
             }
             let key = (Rc::clone(&latest.batch.partition), latest.record);
             if payload.records.insert(key, state).is_none() {
@@ -439,8 +412,6 @@ impl Writes {
     }
 
     pub(super) fn finish(&self, deadline: &Deadline, cases: &mut Cases) {
-        self.report_resent(cases);
-
         let mut last_write_us = HashMap::new();
         for StoredRecord { attempt, .. } in &self.recent {
             last_write_us.insert(
@@ -463,47 +434,24 @@ impl Writes {
                 Deadline::OvertakenBy(span_us) => last_write_us
                     .get(&(&origin.client, &attempt.batch.partition))
                     .is_some_and(|time_us| time_us.saturating_sub(origin.answered_us) >= span_us),
-                Deadline::Never => return,
+                Deadline::Never => {
+                    cases.add_gap(
+                        Kind::Abandoned,
+                        "the application crashed or stalled before its retries",
+                    );
+                    return;
+                }
             };
 
             if is_given_up {
                 let detail = format!(
                     "{}, and the record was neither stored nor sent again",
-                    attempt.describe_failure()
+                    describe_failure(attempt.batch.error)
                 );
                 attempt.report(Kind::Abandoned, detail, cases);
             } else if origin.rule.is_some() {
                 cases.add_doubt(Kind::Abandoned, "refused records had not been sent again when the run ended, but recover_max was not over");
             }
-        }
-    }
-
-    /// This has to wait for the end: if the library's own retry still comes, the equal payload was another record.
-    fn report_resent(&self, cases: &mut Cases) {
-        let mut pairs = Vec::new();
-        for payload in self.payloads.values() {
-            let Some(copy) = &payload.last_stored else {
-                continue;
-            };
-            for state in payload.records.values() {
-                if let Some(original) = &state.stored
-                    && !state.has_twin
-                    && copy.batch.topic == original.batch.topic
-                    && copy.sent_us() > state.latest.sent_us()
-                {
-                    pairs.push((original, copy));
-                }
-            }
-        }
-
-        pairs.sort_by_key(|(original, _)| (original.batch.origin.line, original.index));
-        for (original, copy) in pairs {
-            let detail = format!(
-                "{}, and the same key and value were stored again as {}",
-                original.describe_failure(),
-                copy.describe_record()
-            );
-            original.report(Kind::Resent, detail, cases);
         }
     }
 }
@@ -521,9 +469,9 @@ fn list_attempts(origin: &Origin, produced: &ProducedBatch) -> Vec<Attempt> {
     };
     let batch = Rc::new(Batch {
         origin: origin.clone(),
-        topic: sanitize(&produced.topic),
         partition: name_partition(&produced.topic, produced.partition).into(),
         producer,
+        base_sequence: produced.base_sequence,
         stored: produced.stored,
         error: produced.error,
     });
@@ -536,16 +484,4 @@ fn list_attempts(origin: &Origin, produced: &ProducedBatch) -> Vec<Attempt> {
             record: *record,
         })
         .collect()
-}
-
-/// Checks the copy of a batch that the `duplicate` fault has sent.
-fn check_duplicate(attempts: &[Attempt], copy_base: i64, cases: &mut Cases) {
-    for attempt in attempts {
-        let copy = copy_base.saturating_add(attempt.index as i64);
-        if attempt.offset().is_some_and(|offset| offset != copy) {
-            let detail =
-                format!("its batch reached the broker twice, and was also stored at offset {copy}");
-            attempt.report(Kind::WrittenTwice, detail, cases);
-        }
-    }
 }

@@ -12,7 +12,7 @@ use super::upstream::Upstream;
 use crate::exchange::Exchange;
 use crate::failure::Failure;
 use crate::message::{RequestBody, decode_request};
-use crate::request::{FetchSession, Request};
+use crate::request::{FetchSession, Member, Request, printable};
 use crate::{Fault, RuleId, events, rewrite};
 
 pub(super) struct Requests<'a> {
@@ -24,6 +24,13 @@ pub(super) struct Requests<'a> {
     is_announced: bool,
     /// The blackhole that swallowed a request. Later requests are observed, but not forwarded.
     cut_off_by: Option<RuleId>,
+    /// The group member that last used this connection.
+    membership: Option<Membership>,
+}
+
+struct Membership {
+    group: String,
+    id: String,
 }
 
 impl<'a> Requests<'a> {
@@ -41,15 +48,40 @@ impl<'a> Requests<'a> {
             session: FetchSession::default(),
             is_announced: false,
             cut_off_by: None,
+            membership: None,
         }
     }
 
     pub(super) async fn run(mut self) {
+        let earlier_kills = self.context.shared.rules().kills();
         loop {
             let result = self.handle_next().await;
             if self.link.report(result).is_err() {
-                return self.link.close(None);
+                break;
             }
+        }
+        self.link.close(None);
+
+        // The session of a killed member would time out. Ending it now spares the restarted application that wait.
+        let was_killed = self.context.shared.rules().kills() > earlier_kills;
+        if was_killed && let Some(Membership { group, id }) = &self.membership {
+            _ = self.upstream.leave_group(Member { group, id }).await;
+        }
+    }
+
+    fn remember_membership(&mut self, request: &Request) {
+        let member = match &request.body {
+            RequestBody::SyncGroup(sync) => Some(Member {
+                group: &sync.group_id,
+                id: &sync.member_id,
+            }),
+            _ => request.member(),
+        };
+        if let Some(member) = member {
+            self.membership = Some(Membership {
+                group: printable(member.group),
+                id: printable(member.id),
+            });
         }
     }
 
@@ -67,6 +99,7 @@ impl<'a> Requests<'a> {
         if let Some(event) = events::describe_join(&request) {
             shared.emit(&request.origin, None, event);
         }
+        self.remember_membership(&request);
 
         let exchange = Box::new(Exchange::new(request, shared.clone())?);
         let state = self.link.refresh_state();

@@ -11,6 +11,7 @@ use super::link::{Link, State};
 use crate::exchange::Exchange;
 use crate::failure::Failure;
 use crate::frame::write_frame;
+use crate::limits::DRAIN_TIMEOUT;
 use crate::message::invalid_response;
 use crate::{Fault, RuleId};
 
@@ -125,7 +126,12 @@ impl<'a> Responses<'a> {
             exchange.interrupt(state.rule().or(self.timed_out_by));
         } else if exchange.closes_connection() {
             let rule = exchange.rule();
+            let awaits_kill = exchange.fault() == Some(Fault::Kill);
             exchange.interrupt(rule);
+            if awaits_kill {
+                // The application must die while it waits for this response, and not react to a closed connection first.
+                self.link.delay_until(Instant::now() + DRAIN_TIMEOUT).await;
+            }
             self.link.close(rule);
         } else if exchange.request().expects_response() {
             let frame = exchange.respond(|endpoint| self.context.brokers.redirect(endpoint))?;

@@ -138,11 +138,16 @@ def skipped():
 
 
 def resent():
-    """The faulty application retries in place of its library, which makes a new record with a new timestamp."""
+    """The faulty application retries in place of its library. Its records are all equal, so a retry proves nothing."""
     producer = new_producer(NO_RETRIES if FAULTY else IDEMPOTENT)
-    for order in ORDERS:
-        while not send(producer, order):
+    for _ in ORDERS:
+        while not send(producer, "heartbeat"):
             time.sleep(0.1)
+
+
+def no_idempotence():
+    """The broker cannot recognize a second copy of the faulty application's batch."""
+    send_all({} if FAULTY else IDEMPOTENT)
 
 
 def weak_acks():
@@ -158,6 +163,7 @@ APPLICATIONS = {
     "crashed": crashed,
     "skipped": skipped,
     "resent": resent,
+    "no-idempotence": no_idempotence,
     "weak-acks": weak_acks,
 }
 APPLICATIONS[FINDING]()
