@@ -121,6 +121,17 @@ fn choose_scenario(arguments: &ProxyArguments) -> Result<Scenario, CommandError>
         scenario.recover_max = recover_max;
     }
 
+    if let Some(kind) = arguments
+        .allow
+        .iter()
+        .find(|kind| arguments.fail_on.contains(kind))
+    {
+        return Err(CommandError::Usage(format!(
+            "{} is in both --allow and --fail-on; choose one",
+            kind.name()
+        )));
+    }
+
     // The command line overrides the scenario's file.
     scenario
         .fail_on

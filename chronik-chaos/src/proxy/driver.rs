@@ -160,9 +160,12 @@ impl Driver<'_> {
         self.start_application()
     }
 
-    /// Whether a restarted application has yet to connect, and still has time for that.
-    fn awaits_restart(&self) -> bool {
-        let Some(since_us) = self.recorder.checker.restarting_since_us() else {
+    /// A kill is pointless before the application is at work, so the steps wait for each start, up to `--start-max`.
+    fn awaits_start(&self) -> bool {
+        if !self.scenario.kills_application() {
+            return false;
+        }
+        let Some(since_us) = self.recorder.checker.starting_since_us() else {
             return false;
         };
         Duration::from_micros(self.now_us() - since_us) < self.arguments.start_max.0
@@ -243,7 +246,7 @@ impl Driver<'_> {
             }
 
             let now = Instant::now();
-            let awaits_consumer = self.awaited_group().is_some() || self.awaits_restart();
+            let awaits_consumer = self.awaited_group().is_some() || self.awaits_start();
             let checker = &self.recorder.checker;
             self.schedule
                 .advance(now.duration_since(previous), awaits_consumer, |step| {
@@ -483,6 +486,12 @@ impl Recorder<'_> {
         let length = self.processed.length();
         while let Some(entries) = self.processed.read_until(length) {
             for entry in entries {
+                if let Entry::InvalidReport { line } = entry {
+                    output::stderr_line(format!(
+                        "cannot read line {line} of {} as `TOPIC PARTITION OFFSET`",
+                        self.processed.path().display()
+                    ));
+                }
                 self.record(entry)?;
             }
         }

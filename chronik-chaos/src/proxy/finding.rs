@@ -73,7 +73,7 @@ struct Settings {
 }
 
 impl Kind {
-    pub(super) fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         let value = self.to_possible_value().expect("no variant is hidden");
         value.get_name().to_owned()
     }
@@ -108,7 +108,7 @@ impl Kind {
             Kind::Crashed => "the application exited with an error",
             Kind::Skipped => "a consumer jumped over records",
             Kind::Resent => {
-                "an unacknowledged record came again, from an application that also repeats other records"
+                "a record came again after a fault, but the application may have repeated it on purpose"
             }
             Kind::Unprocessed => {
                 "a consumer moved past records that it never reported as processed"

@@ -44,8 +44,10 @@ pub(crate) enum Entry {
     },
     /// The application has reported these records as processed.
     Processed(Processed),
-    /// The application's reports could not be read, or one of them was invalid.
-    InvalidReport,
+    /// This line of the application's reports is invalid or unreadable.
+    InvalidReport {
+        line: usize,
+    },
     /// All processes of the application were killed, and it is started again.
     Restarted {
         at_us: u64,

@@ -16,6 +16,7 @@ pub(super) struct ProcessedFile {
     path: PathBuf,
     /// The start of the first line that was not read yet.
     position: u64,
+    lines_read: usize,
     is_invalid: bool,
 }
 
@@ -27,6 +28,7 @@ impl ProcessedFile {
         Ok(Self {
             path,
             position: 0,
+            lines_read: 0,
             is_invalid: false,
         })
     }
@@ -44,6 +46,7 @@ impl ProcessedFile {
         if length < self.position {
             // The application has truncated the file, as it may when it starts again.
             self.position = 0;
+            self.lines_read = 0;
         }
         if self.is_invalid || length == self.position {
             return None;
@@ -53,13 +56,17 @@ impl ProcessedFile {
             Ok(lines) if lines.is_empty() => return None,
             Ok(lines) => {
                 if let Some(reports) = parse_lines(&lines) {
+                    self.lines_read += lines.lines().count();
                     return Some(reports.into_iter().map(Entry::Processed).collect());
                 }
+                self.lines_read += lines.lines().map_while(parse_lines).count();
             }
             Err(_) => {}
         }
         self.is_invalid = true;
-        Some(vec![Entry::InvalidReport])
+        Some(vec![Entry::InvalidReport {
+            line: self.lines_read + 1,
+        }])
     }
 
     fn read_chunk(&mut self, length: u64) -> io::Result<String> {
@@ -145,7 +152,7 @@ mod tests {
             let mut file = ProcessedFile::create(dir.path()).unwrap();
             fs::write(file.path(), text).unwrap();
             let entries = file.read_until(file.length()).unwrap();
-            assert!(matches!(entries[..], [Entry::InvalidReport]));
+            assert!(matches!(entries[..], [Entry::InvalidReport { line: 1 }]));
             assert!(file.read_until(file.length()).is_none());
         }
     }

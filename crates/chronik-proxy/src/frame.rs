@@ -4,17 +4,18 @@
 //! reserves its whole length at once, because frames that each held a part could wait for each other forever.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_security::tls::{EXPECTS_TLS, starts_tls_record};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::failure::Failure;
 use crate::limits::{
     FRAME_TIMEOUT, LARGE_BUDGET_BYTES, MAX_FRAME_BYTES, MEDIUM_BUDGET_BYTES, MEDIUM_FRAME_BYTES,
-    PROGRESS_BYTES, PROGRESS_TIMEOUT, SMALL_BUDGET_BYTES, SMALL_FRAME_BYTES,
+    MIN_PROGRESS_TIMEOUT, PROGRESS_BYTES, PROGRESS_TIMEOUT, SMALL_BUDGET_BYTES, SMALL_FRAME_BYTES,
 };
 use crate::message::{LENGTH_BYTES, invalid_request, invalid_response};
 
@@ -22,6 +23,19 @@ use crate::message::{LENGTH_BYTES, invalid_request, invalid_response};
 pub(crate) enum Peer {
     Client,
     Broker,
+}
+
+impl Peer {
+    /// A client that has waited for memory has had time to get its bytes ready. If each stalled frame in the queue got the
+    /// whole timeout, the frames behind them would wait for minutes. A broker may be far away, and keeps the whole timeout.
+    fn progress_timeout(self, waited: Duration) -> Duration {
+        match self {
+            Peer::Client => PROGRESS_TIMEOUT
+                .saturating_sub(waited)
+                .max(MIN_PROGRESS_TIMEOUT),
+            Peer::Broker => PROGRESS_TIMEOUT,
+        }
+    }
 }
 
 /// Reads the frames of all clients, or of all brokers. The two have separate budgets, because a request is freed only
@@ -98,13 +112,15 @@ impl FrameReader {
         } else {
             &self.large_budget
         };
+        let queued = Instant::now();
         let permit = budget.clone().acquire_many_owned(total as u32).await;
         let permit = permit.map_err(|_| Failure::Closed)?;
         bytes.reserve_exact(total - bytes.len());
 
+        let patience = self.peer.progress_timeout(queued.elapsed());
         while bytes.len() < total {
             let length = total.min(bytes.len() + PROGRESS_BYTES);
-            match timeout(PROGRESS_TIMEOUT, fill(stream, &mut bytes, length)).await {
+            match timeout(patience, fill(stream, &mut bytes, length)).await {
                 Ok(result) => result?,
                 // The semaphore gives all its free permits to the first frame that waits.
                 Err(_) if budget.available_permits() == 0 => {
@@ -170,6 +186,17 @@ mod tests {
         client.write_u32(length as u32).await.unwrap();
         client.write_all(&vec![0; sent]).await.unwrap();
         (client, proxy)
+    }
+
+    #[test]
+    fn the_wait_for_memory_counts_only_against_a_client() {
+        for (peer, waited, expected) in [
+            (Peer::Client, Duration::ZERO, PROGRESS_TIMEOUT),
+            (Peer::Client, FRAME_TIMEOUT, MIN_PROGRESS_TIMEOUT),
+            (Peer::Broker, FRAME_TIMEOUT, PROGRESS_TIMEOUT),
+        ] {
+            assert_eq!(peer.progress_timeout(waited), expected);
+        }
     }
 
     #[tokio::test]

@@ -15,6 +15,7 @@ pub(crate) const LARGE_BUDGET_BYTES: usize = 208 << 20;
 /// While other frames wait for its budget, a frame must grow by this many bytes within each `PROGRESS_TIMEOUT`.
 pub(crate) const PROGRESS_BYTES: usize = 256 << 10;
 pub(crate) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const MIN_PROGRESS_TIMEOUT: Duration = Duration::from_millis(200);
 /// The budget for the decoded forms of all requests and responses.
 pub(crate) const BUDGET_BYTES: usize = 256 << 20;
 /// Enough for a Fetch of 35,000 partitions.

@@ -83,6 +83,12 @@ fn a_run_needs_consent_and_an_application_that_connects() {
             0,
             "! lose_response",
         ),
+        ("proxy -c open --scenario restarts --yes", 2, "after `--`"),
+        (
+            "proxy -c open --allow resent --fail-on resent -- true",
+            2,
+            "choose one",
+        ),
         ("proxy -c frozen --yes -- true", 2, "READ_ONLY"),
         ("proxy -c guarded --yes -- true", 2, "--confirm guarded"),
         (

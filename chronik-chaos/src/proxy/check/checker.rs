@@ -54,8 +54,6 @@ pub(crate) struct Checker {
     roles: Roles,
     is_kill_due: bool,
     restarted_us: Option<u64>,
-    /// When the first request of the latest connection arrived.
-    connected_us: u64,
     joins: Joins,
     /// A fault has failed a request other than a write, and so may itself have kept a consumer from fetching.
     may_have_blocked_consumer: bool,
@@ -97,7 +95,6 @@ impl Checker {
             roles: Roles::default(),
             is_kill_due: false,
             restarted_us: None,
-            connected_us: 0,
             joins: Joins::default(),
             may_have_blocked_consumer: false,
             late_group: None,
@@ -137,7 +134,7 @@ impl Checker {
                 }
             }
             Entry::Processed(processed) => self.deliveries.observe_processed(&processed),
-            Entry::InvalidReport => self.deliveries.observe_invalid_report(),
+            Entry::InvalidReport { .. } => self.deliveries.observe_invalid_report(),
             Entry::Restarted { at_us } => self.observe_restart(at_us),
             Entry::Ended { at_us, ending } => {
                 self.retry_deadline = match ending {
@@ -157,8 +154,7 @@ impl Checker {
         self.is_kill_due = false;
         self.restarted_us = Some(at_us);
 
-        // A killed application cannot retry, and its consumers have to join again.
-        self.writes = Writes::default();
+        self.writes.observe_restart(&mut self.cases);
         self.joins = Joins::default();
         self.copies.observe_restart(at_us);
         self.deliveries.observe_restart(at_us);
@@ -238,7 +234,6 @@ impl Checker {
     }
 
     fn observe_client(&mut self, origin: &Origin, software: Option<&str>) {
-        self.connected_us = origin.requested_us;
         self.latest_hit.get_or_insert_with(|| origin.clone());
         if self.clients.len() >= CLIENTS_MAX {
             return;
@@ -393,10 +388,17 @@ impl Checker {
         self.is_kill_due
     }
 
-    /// The time of the latest restart, until the application has connected again.
-    pub(crate) fn restarting_since_us(&self) -> Option<u64> {
-        self.restarted_us
-            .filter(|restarted_us| *restarted_us > self.connected_us)
+    /// The time of the application's latest start, until the application is at work.
+    pub(crate) fn starting_since_us(&self) -> Option<u64> {
+        let started_us = self.restarted_us.unwrap_or(0);
+        let awaits_assignment = self
+            .recovery
+            .interrupted()
+            .contains_key(&Activity::Membership);
+        if self.recovery.has_success_since(started_us) && !awaits_assignment {
+            return None;
+        }
+        Some(started_us)
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -633,7 +635,7 @@ impl Checker {
             && let Some(reason) =
                 coverage::explain_empty_run(&self.cases, self.roles, &self.header.scenario)
         {
-            reasons.push(format!("nothing could be checked: {reason}"));
+            reasons.push(format!("no record could be checked: {reason}"));
         }
         reasons
     }

@@ -23,6 +23,7 @@ const WRITE_RECORDS: usize = 10;
 const CHANCE_MAX: f64 = 0.0001;
 /// An application is not assumed to give up waiting for an acknowledgement sooner than this.
 const PATIENCE_MS_MIN: u64 = 100;
+const SLOW_RECORDS_PER_RETRY_MAX: usize = 4;
 /// A record that is repeated this often without a motive is a heartbeat, if the topic has many other records.
 const HEARTBEAT_REPEATS_MIN: usize = 3;
 const RECORDS_PER_HEARTBEAT_MIN: usize = 10;
@@ -35,6 +36,8 @@ struct Write {
     base_offset: i64,
     acknowledged_us: Option<u64>,
     is_visible: bool,
+    /// Its transaction carried offsets.
+    has_offsets: bool,
     /// When the application asked where to resume reading while no committed offset covered this transaction.
     input_replayed_us: Option<u64>,
     /// How often the application had been restarted before.
@@ -70,6 +73,8 @@ pub(super) struct Copies {
     /// The writes of the transactions without offsets that have committed since the latest offset commit.
     uncovered: Vec<usize>,
     has_fetched: bool,
+    has_offsets_inside: bool,
+    has_offsets_outside: bool,
     restarts_us: Vec<u64>,
 }
 
@@ -118,6 +123,9 @@ impl Copies {
                 let writes = self.close_transaction(origin, *producer_id, *producer_epoch);
                 if *commit {
                     self.commit(origin, *producer_id, &writes, *error, cases);
+                    for &index in &writes {
+                        self.writes[index].has_offsets = has_offsets;
+                    }
                     if !has_offsets && self.has_fetched {
                         self.uncovered.extend(writes);
                     }
@@ -129,6 +137,8 @@ impl Copies {
                 ..
             } => {
                 self.uncovered.clear();
+                self.has_offsets_inside |= transactional_id.is_some();
+                self.has_offsets_outside |= transactional_id.is_none();
                 if let Some(id) = transactional_id
                     && self.carrying_offsets.insert(id.clone())
                 {
@@ -180,6 +190,7 @@ impl Copies {
             base_offset,
             acknowledged_us: None,
             is_visible: batch.transactional_id.is_none(),
+            has_offsets: false,
             input_replayed_us: None,
             restarts: self
                 .restarts_us
@@ -277,7 +288,14 @@ impl Copies {
         }
     }
 
-    pub(super) fn finish(&self, cases: &mut Cases) {
+    pub(super) fn finish(&mut self, cases: &mut Cases) {
+        // If all offsets are in transactions, a transaction without offsets need not stem from any input.
+        if self.has_offsets_inside && !self.has_offsets_outside {
+            for write in &mut self.writes {
+                write.input_replayed_us = None;
+            }
+        }
+
         let mut topics: BTreeMap<&str, Vec<&Write>> = BTreeMap::new();
         for write in self.writes.iter().filter(|write| write.is_visible) {
             topics.entry(&write.batch.topic).or_default().push(write);
@@ -341,6 +359,7 @@ fn judge_topic(writes: &[&Write], cases: &mut Cases) {
         }
     }
 
+    warn_of_repeats_at_restarts(&all_repeats, cases);
     for repeat in &all_repeats {
         if repeat.motive == Some(Motive::Unacknowledged) {
             repeat.report(Kind::Resent, cases);
@@ -351,6 +370,53 @@ fn judge_topic(writes: &[&Write], cases: &mut Cases) {
             kind,
             "equal records are stored, which the application may have repeated on purpose",
         );
+    }
+}
+
+/// An exactly-once pipeline that repeats its output only across restarts probably commits offsets that are too low.
+fn warn_of_repeats_at_restarts(repeats: &[Repeat<'_>], cases: &mut Cases) {
+    if !repeats.iter().all(|Repeat { original, copy, .. }| {
+        original.write.has_offsets && original.write.restarts != copy.write.restarts
+    }) {
+        return;
+    }
+
+    for Repeat { original, copy, .. } in repeats {
+        let detail = format!(
+            "after a restart, an equal record was committed at offset {}; a transaction must carry the last offset plus one",
+            copy.offset()
+        );
+        cases.add(
+            Kind::Resent,
+            &original.write.origin,
+            Some(original.describe()),
+            detail,
+        );
+    }
+}
+
+/// An application that retries after a timeout does so for every record that waits that long, apart from its last attempts.
+fn drop_implausible_timeouts(writes: &[&Write], repeats: &mut [Repeat<'_>]) {
+    let late: Vec<_> = repeats
+        .iter_mut()
+        .filter(|repeat| repeat.motive == Some(Motive::LateAcknowledgement))
+        .collect();
+    let Some(shortest_ms) = late
+        .iter()
+        .map(|repeat| repeat.original.write.waited_ms())
+        .min()
+    else {
+        return;
+    };
+
+    let slow_writes = writes
+        .iter()
+        .filter(|write| write.waited_ms() >= shortest_ms / 2);
+    let slow_records: usize = slow_writes.map(|write| write.batch.records.len()).sum();
+    if slow_records > SLOW_RECORDS_PER_RETRY_MAX * late.len() {
+        for repeat in late {
+            repeat.motive = None;
+        }
     }
 }
 
@@ -372,6 +438,8 @@ fn find_repeats<'a>(writes: &[&'a Write], identity: Identity) -> Vec<Repeat<'a>>
             });
         }
     }
+
+    drop_implausible_timeouts(writes, &mut repeats);
     repeats
 }
 
@@ -455,6 +523,13 @@ fn count_repeated_requests(writes: &[&Write], repeats: &[Repeat<'_>]) -> (Sample
 }
 
 impl Write {
+    fn waited_ms(&self) -> u64 {
+        self.acknowledged_us
+            .unwrap_or(0)
+            .saturating_sub(self.origin.requested_us)
+            / 1000
+    }
+
     fn records(&self) -> impl Iterator<Item = Record<'_>> {
         (0..self.batch.records.len()).map(move |index| Record { write: self, index })
     }
@@ -494,17 +569,25 @@ impl Record<'_> {
             return None;
         }
 
-        let Some(acknowledged_us) = write.acknowledged_us else {
-            if copy.write.origin.can_follow_failure_of(&write.origin) {
-                return Some(Motive::Unacknowledged);
-            }
-            return None;
+        if write.acknowledged_us.is_none() && copy.write.origin.can_follow_failure_of(&write.origin)
+        {
+            return Some(Motive::Unacknowledged);
+        }
+
+        // A library may hold the copy back, so its timestamp tells best when it was created, unless the application set it.
+        let sent_after_us = copy
+            .write
+            .origin
+            .requested_us
+            .abs_diff(write.origin.requested_us);
+        let patience_ms = match copy.hash().timestamp_ms.abs_diff(self.hash().timestamp_ms) {
+            0 => sent_after_us / 1000,
+            created_after_ms => created_after_ms,
         };
-        let waited_ms = acknowledged_us.saturating_sub(write.origin.requested_us) / 1000;
-        let patience_ms = copy.hash().timestamp_ms.abs_diff(self.hash().timestamp_ms);
         if write.origin.rule.is_some()
-            && copy.write.origin.requested_us > write.origin.requested_us
-            && (PATIENCE_MS_MIN..waited_ms).contains(&patience_ms)
+            && sent_after_us > 0
+            && copy.hash().content == self.hash().content
+            && (PATIENCE_MS_MIN..write.waited_ms()).contains(&patience_ms)
         {
             return Some(Motive::LateAcknowledgement);
         }

@@ -107,10 +107,13 @@ fn explain_unexercised(kind: Kind, roles: Roles) -> &'static str {
 fn list_blind_spots(roles: Roles) -> Vec<&'static str> {
     let mut spots = Vec::new();
     if roles.writes {
-        spots.push("records that are lost or reordered before they leave the client");
+        spots.push(
+            "records that are lost or reordered in the client, or reordered between producers",
+        );
         spots.push("duplicates that differ in their key or value");
     }
     if roles.reads {
+        spots.push("a commit that precedes its work by less than a round trip to the broker");
         spots.push(
             "records that are processed twice or out of order, or lie before the first fetch",
         );

@@ -43,6 +43,11 @@ struct Partition {
     position: Option<i64>,
     /// The lowest offset that was asked for since the latest restart.
     resumed_at: Option<i64>,
+    /// A report since the latest restart shows that the fetches are those of the consumer that does the work.
+    has_resumed_work: bool,
+    first_asked: Option<i64>,
+    /// The offsets of the last transaction before each kill, and before the end.
+    last_transactions: Offsets,
     /// Every offset that was delivered, whatever it holds.
     delivered: Offsets,
     /// The delivered records that the application has to process.
@@ -65,6 +70,8 @@ struct Partition {
 
 #[derive(Default)]
 struct Group {
+    /// The committed offset before the application's first commit.
+    initial: i64,
     committed: i64,
     /// The application's latest commit. `None` for a group whose offsets it only looks at.
     committer: Option<Origin>,
@@ -113,6 +120,7 @@ impl Deliveries {
 
     pub(super) fn observe_processed(&mut self, report: &Processed) {
         self.update(&report.topic, report.partition, |state| {
+            state.has_resumed_work = true;
             state.processed.insert(report.offsets.clone())
         });
     }
@@ -125,7 +133,8 @@ impl Deliveries {
         self.restarted_us = Some(at_us);
         for state in self.partitions.values_mut() {
             state.resumed_at = None;
-            state.excuse_latest_transactions();
+            state.has_resumed_work = false;
+            state.note_last_transactions();
         }
         self.entries = self.partitions.values().map(Partition::entries).sum();
     }
@@ -164,13 +173,29 @@ impl Deliveries {
             }
         }
 
+        let has_fetched_reported_topic = self
+            .partitions
+            .iter()
+            .any(|((topic, _), state)| state.position.is_some() && reported_topics.contains(topic));
+        let has_fetched = self
+            .partitions
+            .values()
+            .any(|state| state.position.is_some());
+        if !reported_topics.is_empty() && has_fetched && !has_fetched_reported_topic {
+            cases.add_doubt(
+                Kind::Unprocessed,
+                "processed.txt names only topics that the application never fetched",
+            );
+        }
+
         for ((topic, partition), mut state) in mem::take(&mut self.partitions) {
             let name = name_partition(&topic, partition);
             let is_reported = reported_topics.contains(&topic);
             let dirty = state.resolve_uncommitted();
             state.check_dirty_reads(&name, dirty, is_reported, cases);
             if is_reported {
-                state.excuse_latest_transactions();
+                state.note_last_transactions();
+                state.excuse_earlier_records();
                 state.check_processing(&name, cases);
             } else if !state.delivered.is_empty() {
                 cases.add_gap(Kind::Unprocessed, NO_REPORTS);
@@ -207,6 +232,7 @@ impl Partition {
             &self.jumped,
             &self.processed,
             &self.excused,
+            &self.last_transactions,
             &self.aborted,
         ];
         let ranges: usize = sets.into_iter().map(Offsets::range_count).sum();
@@ -219,6 +245,7 @@ impl Partition {
     fn observe_position(&mut self, fetched: &FetchedPartition, is_restarted: bool) {
         if let Some(asked) = fetched.fetch_offset {
             self.asked = asked;
+            self.first_asked.get_or_insert(asked);
             if is_restarted {
                 if self.resumed_at.is_none()
                     && let Some(position) = self.position
@@ -282,6 +309,9 @@ impl Partition {
             self.excused.insert(group.committed..offset);
         }
         group.committed = offset;
+        if group.committer.is_none() {
+            group.initial = offset;
+        }
     }
 
     fn observe_commit(&mut self, origin: &Origin, commit: &Commit) {
@@ -290,11 +320,15 @@ impl Partition {
         group.committed = commit.offset;
         group.committer = Some(origin.clone());
 
-        if commit.is_transactional {
-            group.latest_transaction = added;
-        } else if group.early.is_none()
+        // The reports of a transaction are due when the next transaction commits.
+        let due = if commit.is_transactional {
+            mem::replace(&mut group.latest_transaction, added)
+        } else {
+            added
+        };
+        if group.early.is_none()
             && let Some(unreported_offset) =
-                self.records.within(added).without(&self.processed).first()
+                self.records.within(due).without(&self.processed).first()
         {
             group.early = Some(EarlyCommit {
                 origin: origin.clone(),
@@ -309,9 +343,59 @@ impl Partition {
             .filter(|(_, group)| group.committer.is_some())
     }
 
-    fn excuse_latest_transactions(&mut self) {
-        for group in self.groups.values() {
-            self.excused.insert(group.latest_transaction.clone());
+    /// Another consumer of the application, such as one that fills a cache, may read what lies before the work of this run.
+    fn excuse_earlier_records(&mut self) {
+        let initial = self
+            .committing_groups()
+            .map(|(_, group)| group.initial)
+            .max();
+        self.excused.insert(0..initial.unwrap_or(0));
+
+        let first_processed = self.processed.first().unwrap_or(i64::MAX);
+        self.excused
+            .insert(0..self.first_asked.unwrap_or(0).min(first_processed));
+    }
+
+    /// Returns the offset at which the restarted application went on with its work.
+    fn check_resumption(&self, name: &str, cases: &mut Cases) -> Option<i64> {
+        let resumed_at = self.resumed_at?;
+        let jumped = self
+            .jumped
+            .within(0..resumed_at)
+            .without(&self.delivered)
+            .without(&self.excused);
+        if !self.has_resumed_work {
+            if !jumped.is_empty() || !self.find_unreported(&self.records, resumed_at).is_empty() {
+                cases.add_gap(Kind::Unprocessed, "the restarted application fetched beyond its reports, and reported nothing more");
+            }
+            return None;
+        }
+
+        if let Some(first) = jumped.first()
+            && !cases.totals.contains_key(&Kind::Skipped)
+        {
+            let detail = "the restarted consumer went on at a later offset, and the records in between were not delivered";
+            cases.add(
+                Kind::Skipped,
+                &self.reader,
+                Some(format!("{name} offset {first}")),
+                detail.to_owned(),
+            );
+        }
+        Some(resumed_at)
+    }
+
+    fn find_unreported(&self, records: &Offsets, before: i64) -> Offsets {
+        records
+            .within(0..before)
+            .without(&self.excused)
+            .without(&self.processed)
+    }
+
+    fn note_last_transactions(&mut self) {
+        for group in self.groups.values_mut() {
+            self.last_transactions
+                .insert(mem::take(&mut group.latest_transaction));
         }
     }
 
@@ -390,6 +474,8 @@ impl Partition {
             );
         }
 
+        let resumed_at = self.check_resumption(name, cases);
+
         // A report names no group, so only the records that every group has passed are due.
         let slowest = self
             .committing_groups()
@@ -403,7 +489,7 @@ impl Partition {
                 );
             }
         } else {
-            passed = passed.max(self.resumed_at);
+            passed = passed.max(resumed_at);
             self.check_early_commit(name, cases);
         }
         let Some(passed) = passed else { return };
@@ -420,10 +506,16 @@ impl Partition {
         let origin = slowest
             .and_then(|(_, group)| group.committer.as_ref())
             .unwrap_or(&self.reader);
-        let lost = due
-            .within(0..passed)
-            .without(&self.excused)
-            .without(&self.processed);
+        let mut lost = self.find_unreported(&due, passed);
+
+        // An application whose reports lag by more than a transaction commits offsets ahead of its work. Any other application
+        // may have died between a transaction and its reports.
+        let commits_early = self.groups.values().any(|group| group.early.is_some());
+        if !commits_early && !lost.shared_with(&self.last_transactions).is_empty() {
+            cases.add_gap(Kind::Unprocessed, "the application was killed between a transaction and its reports; report before the commit");
+            lost = lost.without(&self.last_transactions);
+        }
+
         for range in lost.ranges() {
             let detail = format!(
                 "the consumer goes on at offset {passed}, and never reported {} from offset {} on",

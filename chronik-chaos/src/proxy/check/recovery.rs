@@ -90,7 +90,7 @@ impl Recovery {
         }
     }
 
-    /// A restarted consumer has to fetch again, but it may have no input left from which to write.
+    /// A restarted consumer has to join and fetch again, but it may have no input left from which to write.
     pub(super) fn observe_restart(&mut self, origin: Origin) {
         let has_consumed = self.successes.contains_key(&Activity::Consuming)
             || self.interrupted.contains_key(&Activity::Consuming);
@@ -99,7 +99,10 @@ impl Recovery {
         } else {
             Activity::Producing
         };
-        self.interrupted = BTreeMap::from([(activity, origin)]);
+        self.interrupted = BTreeMap::from([(activity, origin.clone())]);
+        if self.successes.contains_key(&Activity::Membership) {
+            self.interrupted.insert(Activity::Membership, origin);
+        }
         self.latest_transactional_write = None;
     }
 

@@ -173,6 +173,13 @@ impl Transactions {
             return;
         }
 
+        if !self.written_without_offsets.is_empty() {
+            cases.add_gap(
+                Kind::OffsetsOutsideTransaction,
+                "some transactions wrote records and carried no offsets",
+            );
+        }
+
         let outputs: BTreeSet<&String> = self.written_without_offsets.values().collect();
         for (of, progress) in mem::take(&mut self.progress) {
             let Some(origin) = progress.outside else {

@@ -20,10 +20,13 @@ const RECENT_RECORDS_MAX: usize = 200_000;
 const TWIN_BATCHES: usize = 16;
 /// How long a run waits for the retry of a record that is stored already, and that the client may therefore give up.
 const OPTIONAL_RETRY_US: u64 = 5_000_000;
+const RESENT_ELSEWHERE: &str =
+    "a refused record came again from another producer or to another partition";
 
 /// What the records of one batch have in common.
 struct Batch {
     origin: Origin,
+    topic: String,
     /// `TOPIC/PARTITION`.
     partition: Rc<str>,
     /// The id and the epoch of an idempotent producer.
@@ -54,6 +57,7 @@ struct Unacknowledged {
 struct Payload {
     records: HashMap<(Rc<str>, RecordHash), Unacknowledged>,
     last_sent_us: u64,
+    is_sent_to_other_topic: bool,
 }
 
 /// The records of a batch that have a twin which is equal in everything, or in key and value.
@@ -77,7 +81,7 @@ pub(super) enum Deadline {
     /// The faults were still active at the end. A client's later writes to the partition must have succeeded this many
     /// microseconds after the failure.
     OvertakenBy(u64),
-    /// The application crashed or hangs, which is a finding of its own.
+    /// The application was killed, or it crashed or hangs, which is a finding of its own.
     Never,
 }
 
@@ -177,6 +181,9 @@ impl Writes {
                 if first_sent_us < attempt.sent_us() && !state.may_be_stored && !state.has_twin {
                     stored_late.push((state.first.clone(), attempt.clone()));
                 }
+                if state.first.batch.origin.client != origin.client {
+                    cases.add_gap(Kind::Reordered, RESENT_ELSEWHERE);
+                }
                 stored.push(StoredRecord {
                     attempt: attempt.clone(),
                     first_sent_us,
@@ -249,6 +256,9 @@ impl Writes {
         };
 
         payload.last_sent_us = payload.last_sent_us.max(attempt.sent_us());
+        if let Some(state) = payload.records.values().next() {
+            payload.is_sent_to_other_topic |= state.latest.batch.topic != attempt.batch.topic;
+        }
 
         let mut key = (Rc::clone(&attempt.batch.partition), attempt.record);
         // A retry with a new timestamp or new headers is recognized if only one record can be its original.
@@ -364,6 +374,7 @@ impl Writes {
             let payload = self.payloads.entry(latest.record.payload).or_default();
             if let Some(retry) = early_retry {
                 payload.last_sent_us = payload.last_sent_us.max(retry.sent_us());
+                payload.is_sent_to_other_topic |= latest.batch.topic != retry.batch.topic;
             }
             let key = (Rc::clone(&latest.batch.partition), latest.record);
             if payload.records.insert(key, state).is_none() {
@@ -411,7 +422,32 @@ impl Writes {
         })
     }
 
+    /// A killed application cannot retry.
+    pub(super) fn observe_restart(&mut self, cases: &mut Cases) {
+        self.finish(&Deadline::Never, cases);
+        *self = Writes::default();
+    }
+
+    /// Names what stays unknown about the refused records that came again, but not as a recognized retry.
+    fn report_gaps(&self, cases: &mut Cases) {
+        for payload in self.payloads.values() {
+            let mut records = payload.records.values();
+            if !records
+                .any(|state| state.needs_retry() && payload.last_sent_us > state.latest.sent_us())
+            {
+                continue;
+            }
+
+            cases.add_gap(Kind::Reordered, RESENT_ELSEWHERE);
+            if payload.is_sent_to_other_topic {
+                cases.add_gap(Kind::Abandoned, "a refused record went to another topic, and is lost unless that is a dead-letter topic");
+            }
+        }
+    }
+
     pub(super) fn finish(&self, deadline: &Deadline, cases: &mut Cases) {
+        self.report_gaps(cases);
+
         let mut last_write_us = HashMap::new();
         for StoredRecord { attempt, .. } in &self.recent {
             last_write_us.insert(
@@ -437,7 +473,7 @@ impl Writes {
                 Deadline::Never => {
                     cases.add_gap(
                         Kind::Abandoned,
-                        "the application crashed or stalled before its retries",
+                        "refused records had not been sent again when the application died or stalled",
                     );
                     return;
                 }
@@ -469,6 +505,7 @@ fn list_attempts(origin: &Origin, produced: &ProducedBatch) -> Vec<Attempt> {
     };
     let batch = Rc::new(Batch {
         origin: origin.clone(),
+        topic: produced.topic.clone(),
         partition: name_partition(&produced.topic, produced.partition).into(),
         producer,
         base_sequence: produced.base_sequence,

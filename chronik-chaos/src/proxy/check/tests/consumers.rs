@@ -63,12 +63,12 @@ fn apply_step(run: &mut Run, step: &str) {
         },
         "done" => {
             return run.checker.apply(Entry::Processed(Processed {
-                topic: "orders".into(),
+                topic: words.get(2).unwrap_or(&"orders").to_string(),
                 partition: 0,
                 offsets: number..number + 1,
             }));
         }
-        "garbage" => return run.checker.apply(Entry::InvalidReport),
+        "garbage" => return run.checker.apply(Entry::InvalidReport { line: 1 }),
         "kill" => return run.checker.apply(Entry::Restarted { at_us: run.now_us }),
         _ => panic!("unknown step {step}"),
     };
@@ -132,9 +132,12 @@ fn a_record_is_lost_if_the_consumer_moves_past_it_without_a_report() {
                 "fetch 0 rrr, done 0, done 2, commit 1, kill, fetch 1 rr",
             ),
             // The application keeps its offsets itself, or resets to the latest offset.
-            (Fails, "fetch 0 rrr, done 0, kill, fetch 2 r"),
-            (Passes, "fetch 0 rrr, done 0, kill, fetch 2 r, fetch 1 rr"),
-            (Fails, "fetch 0 r, done 0, kill, fetch 5 r"),
+            (Fails, "fetch 0 rrr, done 0, kill, fetch 2 r, done 2"),
+            (
+                Passes,
+                "fetch 0 rrr, done 0, kill, fetch 2 r, fetch 1 rr, done 1",
+            ),
+            (Fails, "fetch 0 r, done 0, kill, fetch 5 r, done 5"),
             // Another member has processed records.
             (
                 Passes,
@@ -149,14 +152,26 @@ fn a_record_is_lost_if_the_consumer_moves_past_it_without_a_report() {
                 NotChecked,
                 "fetch 0 rr, done 0, commit 1, commit 2 audit, kill",
             ),
-            // The reports follow their transaction.
+            // A second consumer looks at the newest or the oldest record.
+            (NotChecked, "fetch 0 rrr, done 0, commit 1, kill, fetch 9 r"),
             (
                 Passes,
-                "fetch 0 rr, send-offset 1, end, kill, fetch 1 r, done 1",
+                "resume 2, fetch 2 r, done 2, commit 3, fetch 0 rr, kill",
+            ),
+            (Passes, "fetch 2 r, done 2, commit 3, fetch 0 rr, kill"),
+            // The reports follow their transaction.
+            (
+                NotChecked,
+                "fetch 0 rr, send-offset 1, end, kill, fetch 1 r, send-offset 2, end, done 1",
             ),
             (
                 Fails,
                 "fetch 0 rr, send-offset 1, end, send-offset 2, end, done 1",
+            ),
+            // Each transaction carries the position behind the whole poll.
+            (
+                Fails,
+                "fetch 0 rr, done 0, send-offset 2, end, kill, fetch 2 rrr, done 2, send-offset 5, end, done 3, send-offset 5, end, done 4",
             ),
         ],
     );
@@ -212,6 +227,12 @@ fn offsets_outside_a_transaction_fail_once_they_have_duplicated_a_record() {
                 Passes,
                 "fetch 0 rr, write 0, send-offset 1, end, kill, resume 1, write 0, write 1, end",
             ),
+            (NotChecked, "fetch 0 r, write 0, end, send-offset 1, end"),
+            // The pipeline announces each of its starts.
+            (
+                NotChecked,
+                "fetch 0 r, write 9, end, kill, resume 0, write 9, end, write 0, send-offset 1, end",
+            ),
             (NotChecked, "write 0 orders, end, fetch 0 rC, commit 1"),
         ],
     );
@@ -235,9 +256,49 @@ fn a_restart_proves_nothing_without_valid_reports() {
     for (report, expected) in [
         ("done 0", Outcome::Pass),
         ("fetch 1 r", Outcome::Inconclusive),
+        ("done 0 misspelt", Outcome::Inconclusive),
         ("done 1, garbage", Outcome::Inconclusive),
     ] {
         let script = format!("fetch 0 r, {report}, commit 1, kill, fetch 1 r");
         assert_eq!(judge("kill", &script).outcome, expected, "{script}");
     }
+}
+
+#[test]
+fn a_jump_or_a_repetition_at_a_restart_is_a_warning() {
+    check_table(
+        Kind::Skipped,
+        &[
+            (Warns, "fetch 0 rC, done 0, kill, fetch 6 r, done 6"),
+            (Passes, "fetch 0 rC, done 0, kill, fetch 2 r, done 2"),
+        ],
+    );
+    check_table(
+        Kind::Resent,
+        &[
+            (
+                Warns,
+                "fetch 0 r, write 0, send-offset 0, end, kill, write 0, send-offset 0, end",
+            ),
+            (
+                NotChecked,
+                "fetch 0 rr, write 0, write 0, send-offset 1, end, kill, write 0, send-offset 2, end",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn an_application_has_started_when_it_works_and_has_its_partitions_again() {
+    let mut run = Run::new("kill", &[]);
+    assert_eq!(run.checker.starting_since_us(), Some(0));
+    run.see(None, assignment());
+    run.see(None, fetch(0, 1));
+    assert_eq!(run.checker.starting_since_us(), None);
+
+    apply_step(&mut run, "kill");
+    run.see(None, fetch(0, 1));
+    assert!(run.checker.starting_since_us().is_some() && run.checker.is_stalled());
+    run.see(None, assignment());
+    assert!(run.checker.starting_since_us().is_none() && !run.checker.is_stalled());
 }

@@ -107,7 +107,9 @@ fn a_killed_producer_is_blamed_neither_for_a_copy_nor_for_a_missing_retry() {
     let mut run = Run::with_batches([unanswered(&[A], 0), refused(&[B])]);
     run.checker.apply(Entry::Restarted { at_us: run.now_us });
     run.produce(acknowledged(&[A], 1));
-    assert_eq!(run.findings(Ending::Finished), []);
+
+    let verdict = run.end(Ending::Finished);
+    assert!(verdict.totals.is_empty() && !verdict.checked.contains(&Kind::Abandoned));
 }
 
 #[test]
@@ -166,6 +168,58 @@ fn a_producer_without_faults_and_a_consumer_without_records_do_not_pass() {
     for run in [producer, consumer] {
         let verdict = run.end(Ending::Finished);
         assert_eq!(verdict.outcome, Outcome::Inconclusive);
-        assert!(verdict.inconclusive_reasons[0].starts_with("nothing could be checked"));
+        assert!(verdict.inconclusive_reasons[0].starts_with("no record could be checked"));
+    }
+}
+
+#[test]
+fn a_refused_record_that_comes_again_elsewhere_leaves_a_gap() {
+    for (topic, client, kind, is_checked) in [
+        ("orders", "shop", Kind::Abandoned, true),
+        ("audit", "shop", Kind::Abandoned, false),
+        ("orders", "shop", Kind::Reordered, true),
+        ("orders", "retry", Kind::Reordered, false),
+    ] {
+        let mut run = Run::with_batches([refused(&[B]), acknowledged(&[B], 0), refused(&[A])]);
+        let again = ProducedBatch {
+            topic: topic.into(),
+            ..acknowledged(&[later(A, 1)], 1)
+        };
+        let mut observation = run.observation(None, Event::Produce(again));
+        observation.client = client.into();
+        run.checker.apply(Entry::Seen(observation));
+
+        let verdict = run.end(Ending::Finished);
+        assert_eq!(verdict.outcome, Outcome::Pass);
+        assert_eq!(
+            verdict.checked.contains(&kind),
+            is_checked,
+            "{topic} {client}"
+        );
+    }
+}
+
+#[test]
+fn a_slow_broker_explains_a_copy_only_if_the_application_behaves_like_a_timeout() {
+    for (copy, other_records, expected) in [
+        (A, 1, vec![Kind::WrittenTwice]),
+        (later(A, 200), 1, vec![Kind::WrittenTwice]),
+        (later(A, 200), 10, vec![]),
+        (RecordHash { content: 9, ..A }, 1, vec![]),
+    ] {
+        let mut run = Run::new("delay time=1s", &[]);
+        let records = [A, copy]
+            .into_iter()
+            .chain((10..10 + other_records).map(record));
+        for (record, offset) in records.zip(0..) {
+            let mut delayed = run.observation(
+                Some(RuleId(0)),
+                Event::Produce(acknowledged(&[record], offset)),
+            );
+            delayed.at_us += 1_000_000;
+            run.checker.apply(Entry::Seen(delayed));
+            run.now_us += 200_000;
+        }
+        assert_eq!(run.findings(Ending::Finished), expected);
     }
 }
