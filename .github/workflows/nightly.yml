@@ -30,7 +30,7 @@ jobs:
           - { name: packages, only: "dist,verify-image,verify-package,verify-systemd" }
           - { name: kubelet, only: "verify-kubelet" }
           - { name: agent, only: "remote-faults,remote-faults-kafka,self-healing,self-healing-script" }
-          - { name: game-day, only: "game-day,game-day-kafka,attached-soak" }
+          - { name: game-day, only: "game-day,game-day-kafka,game-day-controller,attached-soak" }
           - { name: deployment, only: "verify-compose,verify-helm,verify-workflows,verify-site" }
           - { name: sustained, only: sustained }
     runs-on: ubuntu-24.04

@@ -149,6 +149,10 @@ fn only_the_named_broker_is_killed_and_it_starts_again_without_the_agent() {
         ("supervisor", json!("unknown")),
         (
             "supervisor",
+            json!({ "command": { "start_cmd": "nohup /no/such/program &" } }),
+        ),
+        (
+            "supervisor",
             json!({ "kubelet": { "pod_uid": "no-such-pod" } }),
         ),
     ] {
@@ -201,9 +205,77 @@ fn a_fault_ends_at_its_deadline_and_heal_frees_the_node_for_another_run() {
 
     let report = deployment.run_tool("heal");
     assert!(report.contains("ended the agent of a run"), "{report}");
-    assert!(report.contains("removes its own topics"), "{report}");
+    assert!(
+        report.contains("waiting for it to remove its topics"),
+        "{report}"
+    );
     assert!(!process_exists(agent.process.id()));
     assert!(deployment.run_tool("doctor").contains("yes  kill"));
+    deployment.cluster.stop().unwrap();
+}
+
+#[test]
+fn heal_uses_a_corrected_start_cmd() {
+    let dir = test_dir();
+    let mut deployment = Deployment::start(dir.path());
+    let mut broker = deployment.broker.clone();
+    broker["supervisor"] = json!({ "command": { "start_cmd": "false" } });
+    let mut agent = Agent::start();
+    assert_eq!(
+        agent.inject(&broker, json!("kill"), "1h"),
+        r#"{"injected":1}"#
+    );
+
+    let mut heal = Command::new(chaos())
+        .args(["heal", "--target"])
+        .arg(&deployment.inventory)
+        .spawn()
+        .unwrap();
+    deployment.start_on_request();
+    assert!(heal.wait().unwrap().success());
+    deployment.cluster.stop().unwrap();
+}
+
+/// A stopped process is what a host sees of a machine that has died: no heartbeat, no end of file, and no janitor.
+#[test]
+#[ignore = "full: a run, a restart, and the time that tells a dead run from a live one"]
+fn heal_removes_the_topic_of_a_dead_run_whose_agent_is_still_there() {
+    let dir = test_dir();
+    let mut deployment = Deployment::start(dir.path());
+    let scenario = "name = 'day'\nduration = '10m'\ncluster.partitions = 1\nworkload.rate = 10
+        step = [{ at = '0s', fault = 'kill', target = 'one', for = '1ms' }]";
+    fs::write(dir.path().join("day.toml"), scenario).unwrap();
+    let mut tool = Command::new(chaos())
+        .args([
+            "run",
+            "day.toml",
+            "--target=inventory.toml",
+            "--yes",
+            "--allow-outage",
+        ])
+        .current_dir(dir.path())
+        .spawn()
+        .unwrap();
+    deployment.start_on_request();
+
+    Command::new("kill")
+        .args(["-STOP", &tool.id().to_string()])
+        .status()
+        .unwrap();
+    let healed = Command::new(chaos())
+        .args(["heal", "--yes", "--target"])
+        .arg(&deployment.inventory)
+        .output();
+    let metadata = deployment.cluster.metadata(1, None);
+    tool.kill().unwrap();
+    tool.wait().unwrap();
+
+    let healed = healed.unwrap();
+    assert!(healed.status.success(), "{healed:?}");
+    assert!(
+        metadata.unwrap().partitions("chaos").is_empty(),
+        "{healed:?}"
+    );
     deployment.cluster.stop().unwrap();
 }
 

@@ -86,6 +86,17 @@ fn nothing_happens_without_consent_or_beyond_what_the_cluster_tolerates() {
         "step wipe2",
     );
 
+    write_inventory(
+        dir,
+        &three.cluster.bootstrap(),
+        "node.2.start_cmd = '/no/such/program'",
+    );
+    expect(
+        &run_scenario(dir, KILL_ONE, &["--dry-run"]),
+        REFUSED,
+        "/no/such/program does not exist",
+    );
+
     create_on(&three, "fragile", &[3]);
     expect(
         &run_scenario(dir, KILL_ONE, &["--yes"]),

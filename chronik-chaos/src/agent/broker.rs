@@ -6,10 +6,12 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 
+use super::host::cannot;
 use super::process::{list_pids, read_proc_file};
-use super::protocol::{BrokerSpec, Location, ProcessId, Supervisor};
+use super::protocol::{BrokerSpec, Location, ProcessId, Resolved, Supervisor};
 use crate::net::list_sockets;
 
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
@@ -25,6 +27,7 @@ struct Identity {
 pub(super) struct Broker {
     identity: Identity,
     pub(super) location: Location,
+    socket_inodes: BTreeSet<u64>,
     /// Never empty. The paths are those that the broker sees; see [`Broker::resolve_path`].
     pub(super) data_dirs: Vec<PathBuf>,
 }
@@ -87,6 +90,23 @@ impl Broker {
         resolve_path(self.pid(), path)
     }
 
+    pub(super) fn resolve_servers(&self, addresses: &[String]) -> Result<Resolved, String> {
+        let mut listeners = BTreeSet::new();
+        for address in addresses {
+            let found = address.to_socket_addrs();
+            listeners
+                .extend(found.map_err(cannot(format!("resolve {address} on the broker's host")))?);
+        }
+
+        let is_connected = list_sockets(self.pid()).iter().any(|socket| {
+            self.socket_inodes.contains(&socket.inode) && listeners.contains(&socket.remote)
+        });
+        Ok(Resolved {
+            listeners,
+            is_connected,
+        })
+    }
+
     fn inspect(pid: u32) -> Option<Broker> {
         let process = ProcessId::of(pid)?;
         let mut identity = None;
@@ -109,6 +129,7 @@ impl Broker {
         Some(Broker {
             identity: identity?,
             location: read_location(process, &socket_inodes),
+            socket_inodes,
             data_dirs,
         })
     }

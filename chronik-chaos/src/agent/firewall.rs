@@ -1,7 +1,7 @@
 //! Selects a broker's packets with an nftables table of our own, and drops them or marks them for the delay line.
 //!
-//! Every rule matches one of the brokers' ports, so that ssh and the kubelet are never cut off. It also matches the set
-//! of the broker's own addresses, whose elements have a timeout, so that the kernel ends the fault if we cannot.
+//! Every rule matches a port of a broker or controller, so that ssh and the kubelet are never cut off. It also matches the
+//! set of the broker's own addresses, whose elements have a timeout, so that the kernel ends the fault if we cannot.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -62,17 +62,20 @@ struct Direction {
     own_address: &'static str,
     own_port: &'static str,
     far_address: &'static str,
+    far_port: &'static str,
 }
 
 const INCOMING: Direction = Direction {
     own_address: "daddr",
     own_port: "dport",
     far_address: "saddr",
+    far_port: "sport",
 };
 const OUTGOING: Direction = Direction {
     own_address: "saddr",
     own_port: "sport",
     far_address: "daddr",
+    far_port: "dport",
 };
 
 /// The words of nftables for one version of IP.
@@ -144,6 +147,7 @@ impl Rules<'_> {
             own_address,
             own_port,
             far_address,
+            far_port,
         } = direction;
         let effect = match self.treatment {
             Treatment::Drop => "counter name hits drop".to_owned(),
@@ -169,6 +173,15 @@ impl Rules<'_> {
             {
                 rules.push(format!("{start} {peers} tcp sport {ports} {effect}"));
                 rules.push(format!("{start} {peers} tcp dport {ports} {effect}"));
+            }
+            for controller in &ends.controllers {
+                if controller.is_ipv4() == family.is_v4 {
+                    rules.push(format!(
+                        "{start} {} tcp {far_port} {} {effect}",
+                        controller.ip(),
+                        controller.port()
+                    ));
+                }
             }
             if ends.clients
                 && let Some(members) = family.select(&members)
@@ -283,9 +296,10 @@ mod tests {
             clients in any::<bool>(),
         ) {
             let own = Location { process: ProcessId { pid: 1, started: 1 }, addresses, ports };
+            let controllers: BTreeSet<std::net::SocketAddr> = peers.iter().map(|peer| (*peer, 9093).into()).collect();
             let traffic = Traffic {
-                incoming: FarEnds { peers: peers.clone(), clients },
-                outgoing: FarEnds { peers, clients },
+                incoming: FarEnds { peers: peers.clone(), controllers: controllers.clone(), clients },
+                outgoing: FarEnds { peers, controllers, clients },
                 ..Traffic::default()
             };
             let rules = Rules {
@@ -302,7 +316,7 @@ mod tests {
                     prop_assert!(line.contains("timeout 1s"));
                 }
                 if line.ends_with("drop") {
-                    let has_port = line.contains("port 9092") || line.contains("port { 909");
+                    let has_port = line.contains("port 909") || line.contains("port { 909");
                     prop_assert!(has_port && line.contains("@own_"));
                 }
             }

@@ -16,6 +16,7 @@ mod process;
 pub(crate) mod protocol;
 mod serve;
 mod service;
+mod start_command;
 mod throttle;
 mod undo;
 

@@ -14,7 +14,7 @@ use crate::soak::Usage;
 use crate::span::Span;
 
 /// Raise this with every change to the messages. Only the two `Hello` messages never change.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A dead link gives no end of file, so each side gives the other up after this long without a message.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -48,6 +48,11 @@ pub(crate) enum Request {
     /// Asks which faults the host does not allow. It changes nothing.
     Check(BrokerSpec),
     Measure(BrokerSpec),
+    /// Resolves each `HOST:PORT` on the broker's host, because the tool's machine may not know the controllers' names.
+    Resolve {
+        broker: BrokerSpec,
+        addresses: Vec<String>,
+    },
     Inject {
         broker: BrokerSpec,
         action: Box<Action>,
@@ -63,6 +68,8 @@ pub(crate) enum Request {
         is_pod: bool,
         /// The cluster lists the broker as running, so a host without a trace of it is the wrong one.
         is_listed: bool,
+        /// Replaces the command in an undo file, which may be the reason why the broker is still down.
+        start_cmd: Option<String>,
     },
     /// Asks which node with this advertised port has an undo file. A broker that is down cannot say so itself.
     Identify {
@@ -81,6 +88,7 @@ pub(crate) enum Response {
     /// The reason for each fault that is refused.
     Checked(BTreeMap<Fault, String>),
     Measured(Usage),
+    Resolved(Resolved),
     Injected(FaultId),
     /// What was observed of the fault's effect.
     Healed(String),
@@ -135,6 +143,14 @@ pub(crate) struct Location {
     pub(crate) addresses: BTreeSet<IpAddr>,
     /// All ports that it listens on, including those that Metadata does not show.
     pub(crate) ports: BTreeSet<u16>,
+}
+
+/// The servers behind some names.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Resolved {
+    pub(crate) listeners: BTreeSet<SocketAddr>,
+    /// The broker has a connection to one of them.
+    pub(crate) is_connected: bool,
 }
 
 /// A fault with all its parameters.
@@ -193,6 +209,8 @@ pub(crate) struct Traffic {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct FarEnds {
     pub(crate) peers: BTreeSet<IpAddr>,
+    /// The listeners of KRaft controllers or ZooKeeper servers.
+    pub(crate) controllers: BTreeSet<SocketAddr>,
     pub(crate) clients: bool,
 }
 

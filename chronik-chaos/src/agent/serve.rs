@@ -106,6 +106,9 @@ impl Agent {
                 Response::Checked(refusals)
             }
             Request::Measure(spec) => Response::Measured(self.measure_usage(&spec)?),
+            Request::Resolve { broker, addresses } => {
+                Response::Resolved(Broker::find(&broker)?.resolve_servers(&addresses)?)
+            }
             Request::Inject {
                 broker,
                 action,
@@ -117,8 +120,15 @@ impl Agent {
                 node_id,
                 is_pod,
                 is_listed,
+                start_cmd,
             } => {
-                let done = heal_host(cluster_id.as_deref(), node_id, is_pod, is_listed)?;
+                let done = heal_host(
+                    cluster_id.as_deref(),
+                    node_id,
+                    is_pod,
+                    is_listed,
+                    start_cmd.as_deref(),
+                )?;
                 Response::HealedHost(done)
             }
             Request::Identify { port } => Response::Identified(identify_node(port)),

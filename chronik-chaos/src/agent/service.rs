@@ -13,6 +13,7 @@ use super::broker::Broker;
 use super::host::{cannot, require_root, run};
 use super::process::read_proc_file;
 use super::protocol::{BrokerSpec, ProcessId, Supervisor};
+use super::start_command::{self, check_executable, check_exists};
 
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(150);
 const START_TIMEOUT: Duration = Duration::from_secs(180);
@@ -27,7 +28,9 @@ pub(super) fn check(broker: &Broker, supervisor: &Supervisor) -> Result<(), Stri
                 .into(),
         ),
         Supervisor::Systemd { unit } => check_unit(broker, unit),
-        Supervisor::Command { .. } | Supervisor::Kubelet { .. } => Ok(()),
+        Supervisor::Command { start_cmd } => start_command::check(start_cmd)
+            .map_err(|reason| format!("`start_cmd` could not start the broker again: {reason}")),
+        Supervisor::Kubelet { .. } => Ok(()),
     }
 }
 
@@ -59,6 +62,9 @@ fn check_unit(broker: &Broker, unit: &str) -> Result<(), String> {
         ));
     }
 
+    check_startable(unit)
+        .map_err(|reason| format!("the service `{unit}` could not be started again: {reason}"))?;
+
     // systemd stops a unit with `BindsTo=` whenever the broker stops, and starts it again only if the broker wants it.
     let wanted = read_property(unit, "Wants")?;
     for bound in read_property(unit, "BoundBy")?.split_whitespace() {
@@ -66,6 +72,41 @@ fn check_unit(broker: &Broker, unit: &str) -> Result<(), String> {
             return Err(format!(
                 "`{bound}` would stop with the broker and not start again; add `Wants={bound}` to the service `{unit}`"
             ));
+        }
+    }
+    Ok(())
+}
+
+/// A service keeps running after it has been masked, or after its files have been removed.
+fn check_startable(unit: &str) -> Result<(), String> {
+    let state = read_property(unit, "LoadState")?;
+    if state != "loaded" {
+        return Err(format!("its state is `{state}`"));
+    }
+    if read_property(unit, "RefuseManualStart")? == "yes" {
+        return Err("it has `RefuseManualStart=yes`".into());
+    }
+    check_exists(Path::new(&read_property(unit, "FragmentPath")?))?;
+
+    for line in read_property(unit, "EnvironmentFiles")?.lines() {
+        if let Some(file) = line.strip_suffix(" (ignore_errors=no)")
+            && !file.contains(['*', '?', '['])
+        {
+            check_exists(Path::new(file))?;
+        }
+    }
+
+    // With mounts of its own, the service sees other files than the agent.
+    if !read_property(unit, "RootDirectory,RootImage,BindPaths,BindReadOnlyPaths")?.is_empty() {
+        return Ok(());
+    }
+    for line in read_property(unit, "ExecStartPre,ExecStart")?.lines() {
+        if let Some(fields) = line.strip_prefix("{ path=")
+            && let Some((program, _)) = fields.split_once(" ; ")
+            && program.starts_with('/')
+            && fields.contains("ignore_errors=no")
+        {
+            check_executable(Path::new(program))?;
         }
     }
     Ok(())
@@ -141,6 +182,12 @@ impl Start {
             data_dirs: broker.data_dirs.clone(),
             exit_timeout,
             timer,
+        }
+    }
+
+    pub(super) fn replace_command(&mut self, corrected: &str) {
+        if let Supervisor::Command { start_cmd } = &mut self.spec.supervisor {
+            corrected.clone_into(start_cmd);
         }
     }
 
@@ -222,7 +269,7 @@ impl Start {
                 && !status.success()
             {
                 return Err(format!(
-                    "the broker is down, because `start_cmd` failed with {status}"
+                    "the broker is down, because `start_cmd` failed with {status}; correct it in the inventory, and run `chronik-chaos heal --target ...`"
                 ));
             }
             if let Supervisor::Systemd { unit } = &self.spec.supervisor

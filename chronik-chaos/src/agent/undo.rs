@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::sync_channel;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use chronik_local::wait;
 use rustix::process::{Signal, geteuid, setsid};
@@ -33,6 +33,10 @@ const SYSTEM_ROOT: &str = "/run";
 const USER_ROOT: &str = "/tmp";
 const DIR_PREFIX: &str = "chronik-chaos-";
 const FILE: &str = "undo.json";
+/// The timer process touches this file at each of the tool's heartbeats.
+const HEARTBEAT_FILE: &str = "heartbeat";
+/// A run that is still going sends several heartbeats in this time.
+const HEARTBEAT_WINDOW: Duration = Duration::from_secs(3);
 /// The agent passes each of the tool's heartbeats on. After this long without one, it should have healed and exited.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(60);
 const AGENT_EXIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -218,15 +222,33 @@ pub(crate) fn run_timer(dir: &Path) -> Result<(), String> {
     // An operator's `pkill`, or logind at the end of the session, sends SIGTERM to the agent and to this process at once.
     sys::survive_termination_signals();
     let agent = read_content(dir)?.ok_or("there is no undo file")?.agent;
+    let heartbeat =
+        File::create(dir.join(HEARTBEAT_FILE)).map_err(cannot("create the heartbeat file"))?;
     output::line("armed");
 
     let (heard, heartbeats) = sync_channel(1);
     thread::spawn(
         move || while io::stdin().read_exact(&mut [0]).is_ok() && heard.send(()).is_ok() {},
     );
-    while heartbeats.recv_timeout(AGENT_SILENCE_MAX).is_ok() {}
+    while heartbeats.recv_timeout(AGENT_SILENCE_MAX).is_ok() {
+        // No error may keep this process from healing.
+        let _ = heartbeat.set_modified(SystemTime::now());
+    }
 
-    take_over(dir, Some(agent)).map(drop)
+    take_over(dir, Some(agent), None).map(drop)
+}
+
+/// An agent outlives a killed run while it starts its broker again, or until it notices that the link is dead.
+fn is_run_alive(dir: &Path) -> bool {
+    let before = read_last_heartbeat(dir);
+    wait::until("a heartbeat", HEARTBEAT_WINDOW, || {
+        read_last_heartbeat(dir).filter(|time| Some(*time) != before)
+    })
+    .is_ok()
+}
+
+fn read_last_heartbeat(dir: &Path) -> Option<SystemTime> {
+    fs::metadata(dir.join(HEARTBEAT_FILE)).ok()?.modified().ok()
 }
 
 /// An undo file holds commands, and any user can create a directory in /tmp.
@@ -235,7 +257,11 @@ fn is_ours(dir: &Path) -> bool {
 }
 
 /// Ends the agent that owns an undo file, and executes the file. With `only`, the file of any other agent is left alone.
-fn take_over(dir: &Path, only: Option<ProcessId>) -> Result<Vec<String>, String> {
+fn take_over(
+    dir: &Path,
+    only: Option<ProcessId>,
+    start_cmd: Option<&str>,
+) -> Result<Vec<String>, String> {
     if !is_ours(dir) {
         return Ok(Vec::new());
     }
@@ -254,9 +280,15 @@ fn take_over(dir: &Path, only: Option<ProcessId>) -> Result<Vec<String>, String>
 
     let mut done = Vec::new();
     if let Some(agent) = agent {
+        let has_run = only.is_none() && agent.is_alive() && is_run_alive(dir);
         let sudo = agent.find_sudo();
         if agent.send(Signal::KILL).is_ok() {
-            done.push(format!("{ENDED_AGENT}, process {}", agent.pid));
+            let event = if has_run {
+                ENDED_AGENT
+            } else {
+                "ended an agent that had lost its run"
+            };
+            done.push(format!("{event}, process {}", agent.pid));
         }
         agent.await_exit(AGENT_EXIT_TIMEOUT)?;
 
@@ -267,10 +299,18 @@ fn take_over(dir: &Path, only: Option<ProcessId>) -> Result<Vec<String>, String>
     }
 
     // The agent may have changed the file in its last moment.
-    match read_content(dir)? {
-        Some(content) => done.extend(execute_all(dir, content)?),
-        None => remove_dir(dir)?,
+    let Some(mut content) = read_content(dir)? else {
+        remove_dir(dir)?;
+        return Ok(done);
+    };
+    for action in content.actions.values_mut().flatten() {
+        if let Undo::Start(start) = action
+            && let Some(start_cmd) = start_cmd
+        {
+            start.replace_command(start_cmd);
+        }
     }
+    done.extend(execute_all(dir, content)?);
     Ok(done)
 }
 
@@ -339,6 +379,7 @@ pub(super) fn heal_host(
     node_id: i32,
     is_pod: bool,
     is_listed: bool,
+    start_cmd: Option<&str>,
 ) -> Result<Vec<String>, String> {
     let mut done = Vec::new();
     let wanted = format_dir_name(cluster_id.unwrap_or_default(), node_id);
@@ -346,7 +387,7 @@ pub(super) fn heal_host(
         name == wanted || (cluster_id.is_none() && name.starts_with(&wanted))
     });
     for dir in &dirs {
-        done.extend(take_over(dir, None)?);
+        done.extend(take_over(dir, None, start_cmd)?);
     }
     if let Some(dir) = dirs.iter().find(|dir| !is_ours(dir) && dir.exists()) {
         return Err(format!(

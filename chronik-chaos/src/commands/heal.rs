@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use chronik_local::wait;
 
@@ -13,13 +14,18 @@ use crate::cli::DeployedTarget;
 use crate::cluster::{AttachError, Attachment, Inventory, read_context};
 use crate::contain::UndoLog;
 use crate::contain::enter::{lock_run_dir, remove_temporary_dirs};
+use crate::kafka::{AdminClient, error_code};
 use crate::output;
 use crate::remote::{RemoteNode, in_parallel, list_ids_with_agents};
 use crate::safety::{Consent, remove_leftovers};
+use crate::workload::TOPIC;
 
 const RUNS: &str = ".chronik/chaos";
 /// How long a cluster that was down may take to respond once its faults have ended.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long an aborted run may take to see the cluster recover and to read its topics back.
+const RUN_END_TIMEOUT: Duration = Duration::from_secs(300);
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// A node that may have a fault.
 #[derive(Default)]
@@ -97,10 +103,17 @@ fn heal_cluster(inventory: &Inventory, consent: &Consent) -> CommandResult {
 fn remove_topics(attachment: &Attachment, consent: &Consent, outcome: &mut Outcome) {
     // That run is about to read its topics back, and would report their records as lost.
     if outcome.has_aborted_run {
-        output::line(
-            "the run now aborts and removes its own topics; repeat this command if they stay",
-        );
-        return;
+        output::line("the run now aborts; waiting for it to remove its topics");
+        let deadline = Instant::now() + RUN_END_TIMEOUT;
+        while !is_run_topic_gone(attachment) {
+            if Instant::now() >= deadline {
+                outcome
+                    .failures
+                    .push("the topics: the aborted run has not removed them yet".into());
+                return;
+            }
+            sleep(PAUSE);
+        }
     }
 
     match remove_leftovers(attachment, consent) {
@@ -112,6 +125,24 @@ fn remove_topics(attachment: &Attachment, consent: &Consent, outcome: &mut Outco
             .failures
             .push(format!("the topics: {}", output::chain(&refusal))),
     }
+}
+
+fn is_run_topic_gone(attachment: &Attachment) -> bool {
+    let Ok(user) = attachment.log_in() else {
+        return false;
+    };
+    let mut is_gone = false;
+    for endpoint in attachment.endpoints(&user).values() {
+        let listed = AdminClient::connect(endpoint)
+            .and_then(|mut client| client.metadata(Some(&[TOPIC.to_owned()])));
+        for topic in listed.unwrap_or_default().topics {
+            if topic.error_code != error_code::UNKNOWN_TOPIC_OR_PARTITION {
+                return false;
+            }
+            is_gone = true;
+        }
+    }
+    is_gone
 }
 
 fn has_transport(inventory: &Inventory) -> bool {

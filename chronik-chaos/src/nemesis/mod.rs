@@ -322,6 +322,21 @@ impl World {
 }
 
 impl Victims {
+    /// Whether the links separate this victim, in at least one direction, from all of the `nodes` that are not victims.
+    pub(crate) fn isolates(&self, victim: u32, nodes: u32) -> bool {
+        let mut others = (1..=nodes)
+            .filter(|node| !self.nodes.contains(node))
+            .peekable();
+        self.nodes.contains(&victim)
+            && others.peek().is_some()
+            && others.all(|other| self.has_link(victim, other))
+    }
+
+    /// Whether one of the links joins these hosts, in either direction.
+    pub(crate) fn has_link(&self, host: u32, other: u32) -> bool {
+        self.links.contains(&(host, other)) || self.links.contains(&(other, host))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.nodes.is_empty() && self.links.is_empty()
     }

@@ -144,6 +144,7 @@ fn plan_actions(world: &mut World, active: &Active) -> Result<BTreeMap<u32, Acti
         return Err("an agent cannot delay the packets that clients send".into());
     }
 
+    let nodes = world.target.nodes.len() as u32;
     let mut actions = BTreeMap::new();
     for (number, links) in links_of {
         let node = world.target.node(number);
@@ -157,8 +158,13 @@ fn plan_actions(world: &mut World, active: &Active) -> Result<BTreeMap<u32, Acti
             ));
         }
 
-        let traffic = select_traffic(number, &links, &sockets)
+        let mut traffic = select_traffic(number, &links, &sockets)
             .map_err(|reason| format!("n{}: {reason}", node.id))?;
+        let probe = choose_probe(&traffic);
+        if active.victims.isolates(number, nodes) {
+            add_controllers(node, &mut traffic)?;
+        }
+
         let action = match active.fault {
             Fault::Kill => Action::Kill,
             Fault::Stop | Fault::Restart => Action::Stop,
@@ -171,7 +177,7 @@ fn plan_actions(world: &mut World, active: &Active) -> Result<BTreeMap<u32, Acti
                 ppm: (with.percent.unwrap_or(PERCENT) * 1e4) as u32,
             },
             Fault::Delay => Action::Delay {
-                probe: choose_probe(&traffic),
+                probe,
                 traffic,
                 delay: with.delay.unwrap_or(Span(DELAY)),
                 jitter: with.jitter.unwrap_or_default(),
@@ -238,6 +244,25 @@ fn select_traffic(
         }
     }
     Ok(traffic)
+}
+
+/// The controllers are on the side of the other brokers, in each direction that the fault applies to.
+fn add_controllers(node: &mut Node, traffic: &mut Traffic) -> Result<(), String> {
+    let found = node.remote_mut().find_controller_links();
+    let links = found.map_err(|reason| {
+        format!(
+            "n{} can no longer be cut off from its controllers: {reason}",
+            node.id
+        )
+    })?;
+
+    for ends in [&mut traffic.incoming, &mut traffic.outgoing] {
+        if !ends.peers.is_empty() {
+            ends.controllers.extend(&links.listeners);
+            ends.peers.extend(&links.peers);
+        }
+    }
+    Ok(())
 }
 
 fn choose_probe(traffic: &Traffic) -> Option<SocketAddr> {

@@ -10,7 +10,7 @@ const LISTENING: &str = "0A";
 #[derive(Debug)]
 pub(crate) struct Socket {
     pub(crate) local: SocketAddr,
-    remote: SocketAddr,
+    pub(crate) remote: SocketAddr,
     pub(crate) is_listening: bool,
     /// The end of the stream counts as one byte.
     unacknowledged_bytes: u64,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use super::controllers::{ControllerLinks, Controllers};
 use super::kubernetes::PodTransport;
 use super::link::Link;
 use super::transport::{Local, Ssh, Transport};
@@ -38,6 +39,8 @@ pub(crate) struct RemoteNode {
     run_time: Duration,
     refusals: BTreeMap<Fault, String>,
     location: Option<Location>,
+    /// Only if an isolation has to cut the broker off from them, and can.
+    controllers: Option<Controllers>,
 }
 
 /// A fault that is in effect on one node.
@@ -97,6 +100,7 @@ impl RemoteNode {
             run_time: Duration::ZERO,
             refusals: BTreeMap::new(),
             location: None,
+            controllers: None,
         }
     }
 
@@ -168,6 +172,9 @@ impl RemoteNode {
             Fault::Pause if is_pod => Some(
                 "a pause of more than a minute fails the chart's liveness probe, so the broker also restarts",
             ),
+            Fault::Kill | Fault::Stop | Fault::Restart if self.start_cmd().is_some() => {
+                Some("`start_cmd` was inspected, but cannot be tried while the broker runs")
+            }
             Fault::Delay => Some("only the packets that the node sends are delayed"),
             Fault::DiskFull => {
                 Some("a broker may exit when its disk is full, and is then started again")
@@ -187,6 +194,40 @@ impl RemoteNode {
 
     pub(crate) fn last_location(&self) -> Option<&Location> {
         self.location.as_ref()
+    }
+
+    /// Makes the links to these controllers a part of every isolation, or returns why they cannot be cut.
+    pub(crate) fn set_controllers(&mut self, controllers: Controllers) -> Result<(), String> {
+        self.resolve_controllers(&controllers)?;
+        self.controllers = Some(controllers);
+        Ok(())
+    }
+
+    /// Looks the controllers up again, because their addresses may have changed since the plan.
+    pub(crate) fn find_controller_links(&self) -> Result<ControllerLinks, String> {
+        match &self.controllers {
+            Some(controllers) => self.resolve_controllers(controllers),
+            None => Ok(ControllerLinks::default()),
+        }
+    }
+
+    fn resolve_controllers(&self, controllers: &Controllers) -> Result<ControllerLinks, String> {
+        let request = Request::Resolve {
+            broker: self.spec.clone(),
+            addresses: controllers.addresses.clone(),
+        };
+        let Response::Resolved(resolved) = self.call(request)? else {
+            return Err(UNEXPECTED.into());
+        };
+        let location = self.location.as_ref().ok_or(NO_TRANSPORT)?;
+        controllers.select_links(&location.addresses, resolved)
+    }
+
+    fn start_cmd(&self) -> Option<&str> {
+        match &self.spec.supervisor {
+            Supervisor::Command { start_cmd } => Some(start_cmd),
+            _ => None,
+        }
     }
 
     pub(crate) fn measure_usage(&self) -> Option<Usage> {
@@ -302,6 +343,7 @@ impl RemoteNode {
             node_id: self.spec.node_id,
             is_pod: self.agent_host.is_some(),
             is_listed,
+            start_cmd: self.start_cmd().map(str::to_owned),
         };
         let Response::HealedHost(done) = self.call(request)? else {
             return Err(UNEXPECTED.into());

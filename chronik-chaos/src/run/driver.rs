@@ -317,7 +317,7 @@ impl<'a> Driver<'a> {
                     "skipped: its target is protected, or no node has that role".into(),
                 ));
             }
-            self.note_gated_injection(&planned.id, gated, Duration::from_nanos(due_ns));
+            self.note_gated_injection(Duration::from_nanos(due_ns));
         }
 
         // Acknowledgements during the injection do not count, unless the injection is the whole fault.

@@ -8,8 +8,8 @@ use super::driver::Driver;
 use super::{RunError, TICK};
 use crate::nemesis::Victims;
 use crate::output;
-use crate::safety::{Guard, Impact, choose_victims};
-use crate::scenario::{CLIENTS, Fault};
+use crate::safety::{Guard, choose_victims};
+use crate::scenario::Fault;
 use crate::schedule::{FaultTarget, Planned};
 
 impl Driver<'_> {
@@ -24,8 +24,8 @@ impl Driver<'_> {
         if let Some(leader) = self.guard.as_ref()?.quorum_leader() {
             cluster.metadata_leader = cluster.ids.number_of(leader);
         }
-        let spared = &self.stage.rules.as_ref()?.spared;
-        let mut victims = choose_victims(&step, &cluster, spared, &mut self.rng_for(&step));
+        let rules = self.stage.rules.as_ref()?;
+        let mut victims = choose_victims(&step, &cluster, &rules.spared, &mut self.rng_for(&step));
 
         // Each further node of a rolling restart becomes a step of its own, which has to pass the gate again.
         let mut later = Vec::new();
@@ -33,8 +33,12 @@ impl Driver<'_> {
             later = victims.nodes.split_off(1);
         }
 
-        let impact = self.impact_of(&victims);
-        if !self.guard.as_mut()?.admit(&impact, step.is_random()) {
+        let impact = rules.predict_impact(&step, &victims, &self.stage.world.target);
+        if !self
+            .guard
+            .as_mut()?
+            .admit(&step.id, impact, step.is_random())
+        {
             return None;
         }
 
@@ -51,10 +55,9 @@ impl Driver<'_> {
     }
 
     /// Tells the guard of a fault that was due at this time. The later steps keep their distance from it.
-    pub(super) fn note_gated_injection(&mut self, id: &str, victims: &Victims, due: Duration) {
-        let impact = self.impact_of(victims);
+    pub(super) fn note_gated_injection(&mut self, due: Duration) {
         if let Some(guard) = &mut self.guard {
-            guard.note_injection(id, impact);
+            guard.note_effect();
         }
 
         let delay = self.journal.clock.elapsed().saturating_sub(due);
@@ -87,16 +90,5 @@ impl Driver<'_> {
             ));
         }
         Ok(lost)
-    }
-
-    fn impact_of(&self, victims: &Victims) -> Impact {
-        let ids = self.stage.world.target.ids();
-        Impact {
-            victims: victims.nodes.iter().map(|node| ids.id_of(*node)).collect(),
-            cuts_clients: victims
-                .links
-                .iter()
-                .any(|(from, to)| *from == CLIENTS || *to == CLIENTS),
-        }
     }
 }

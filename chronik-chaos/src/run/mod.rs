@@ -460,7 +460,7 @@ impl Stage {
             driver.monitor_until(|_| until.is_ended())?;
         }
 
-        let abort = driver.guard.as_ref().and_then(Guard::aborted).cloned();
+        let abort = driver.guard.as_ref().and_then(Guard::aborted);
         if let Some(abort) = &abort
             && abort.is_too_slow
         {

@@ -223,7 +223,7 @@ impl Supervisor<'_, '_> {
         self.driver
             .await_health(self.plan.scenario.expect.recover_max.0)?;
 
-        let Some(abort) = self.driver.guard.as_ref().and_then(Guard::aborted).cloned() else {
+        let Some(abort) = self.driver.guard.as_ref().and_then(Guard::aborted) else {
             return Ok(());
         };
         let text = format!("aborted: {}", abort.reason);

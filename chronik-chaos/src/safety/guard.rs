@@ -1,10 +1,12 @@
-//! Feeds the watchdog during a run. Surveys run on a thread of their own, so that a silent node cannot delay a heal.
+//! Feeds the watchdog during a run. Surveys run on a thread of their own, so that a silent node cannot delay a heal, and
+//! so that the partitions are also watched while the run waits for an agent to stop or start a broker.
 
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use super::abort_if::AbortIf;
-use super::survey::{Nodes, Outage, Survey};
+use super::survey::{Nodes, Outage};
 use super::surveyor::{Scope, Surveyor};
 use super::watchdog::{Abort, Impact, Watchdog};
 use super::{Rules, list_some};
@@ -16,43 +18,48 @@ use crate::schedule::Injection;
 use crate::workload::Progress;
 
 /// The pause between two surveys while a fault or a recovery waits for them, and otherwise.
-const SHORT_PAUSE: Duration = Duration::from_millis(300);
+const SHORT_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often the user is told what the run waits for.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Guard {
-    watchdog: Watchdog,
+    /// Never locked during I/O.
+    watchdog: Arc<Mutex<Watchdog>>,
     surveyor: Surveyor,
     clock: RunClock,
-    /// A run without faults has nothing to heal. It lets nodes come and go, so that it can check the user's own upgrade.
-    has_faults: bool,
+    /// A run without faults has no such thread. It lets nodes come and go, so that it can check the user's own upgrade.
+    surveys: Option<JoinHandle<()>>,
     abort_if: Option<AbortIf>,
-    pending: Option<PendingSurvey>,
-    surveyed_at: Duration,
+    writes_checked_at: Duration,
     reported_at: Duration,
+    is_recovery_reported: bool,
     is_abort_reported: bool,
-}
-
-#[derive(Debug)]
-struct PendingSurvey {
-    begun: Duration,
-    scope: Scope,
-    thread: JoinHandle<Survey>,
 }
 
 impl Guard {
     pub(crate) fn new(rules: &Rules, expect: &Expect, clock: RunClock) -> Guard {
+        let watchdog = Watchdog::new(expect, rules.baseline.clone(), rules.permitted.clone());
+        let watchdog = Arc::new(Mutex::new(watchdog));
+        let mut surveys = None;
+        if !rules.steps.is_empty() {
+            let watchdog = Arc::downgrade(&watchdog);
+            let surveyor = rules.surveyor.clone();
+            surveys = Some(thread::spawn(move || {
+                keep_surveying(&watchdog, &surveyor, clock)
+            }));
+        }
+
         Guard {
-            watchdog: Watchdog::new(expect, rules.baseline.clone(), rules.permitted.clone()),
+            watchdog,
             surveyor: rules.surveyor.clone(),
             clock,
-            has_faults: !rules.steps.is_empty(),
+            surveys,
             abort_if: rules.abort_if.as_deref().map(AbortIf::new),
-            pending: None,
-            surveyed_at: Duration::ZERO,
+            writes_checked_at: Duration::ZERO,
             reported_at: Duration::ZERO,
+            is_recovery_reported: true,
             is_abort_reported: false,
         }
     }
@@ -66,31 +73,32 @@ impl Guard {
         screen: &Screen,
     ) {
         if journal.has_violation() {
-            self.watchdog.abort("a guarantee was violated".into());
+            lock(&self.watchdog).abort("a guarantee was violated".into());
         }
         if let Some(text) = target.operator.wrong_cluster() {
-            self.watchdog.abort(text.to_owned());
+            lock(&self.watchdog).abort(text.to_owned());
         }
         if let Some(text) = self.surveyor.health().refusal() {
-            self.watchdog.abort(text.to_owned());
+            lock(&self.watchdog).abort(text.to_owned());
         }
         for node in &target.nodes {
             if let Some(failure) = node.agent_failure() {
-                self.watchdog
+                lock(&self.watchdog)
                     .abort(format!("the agent of node {} is lost: {failure}", node.id));
             }
         }
         if let Some(Err(reason)) = self.abort_if.as_mut().map(AbortIf::poll) {
-            self.watchdog.abort(reason);
+            lock(&self.watchdog).abort(reason);
             self.abort_if = None;
         }
 
-        if self.has_faults {
-            self.finish_survey(progress, screen);
-            self.start_survey();
+        if let Some(surveys) = &self.surveys {
+            assert!(!surveys.is_finished(), "a survey does not panic");
+            self.check_writes(progress);
+            self.report_health(screen);
         }
 
-        if let Some(abort) = self.watchdog.aborted()
+        if let Some(abort) = self.aborted()
             && !self.is_abort_reported
         {
             self.is_abort_reported = true;
@@ -101,52 +109,60 @@ impl Guard {
 
     /// Returns whether the cluster has just been found healthy; otherwise the caller asks again later.
     pub(crate) fn request_gate(&mut self) -> bool {
-        self.watchdog.request_gate(self.clock.elapsed())
+        lock(&self.watchdog).request_gate(self.clock.elapsed())
     }
 
-    pub(crate) fn admit(&mut self, impact: &Impact, needs_fresh_victims: bool) -> bool {
-        self.watchdog.admit(&impact.victims, needs_fresh_victims)
+    /// Returns whether the fault may begin. From then on it counts as active.
+    pub(crate) fn admit(&mut self, id: &str, impact: Impact, needs_fresh_victims: bool) -> bool {
+        let now = self.clock.elapsed();
+        let mut watchdog = lock(&self.watchdog);
+        // A survey may have closed the gate while the victims were chosen.
+        let is_admitted =
+            watchdog.request_gate(now) && watchdog.admit(&impact, needs_fresh_victims);
+        if is_admitted {
+            watchdog.note_injection(now, id, impact);
+        }
+        is_admitted
     }
 
-    pub(crate) fn note_injection(&mut self, id: &str, impact: Impact) {
-        self.watchdog
-            .note_injection(self.clock.elapsed(), id, impact);
+    pub(crate) fn note_effect(&mut self) {
+        lock(&self.watchdog).note_effect(self.clock.elapsed());
     }
 
     pub(crate) fn note_heal(&mut self, injection: &Injection) {
-        self.watchdog.note_heal(self.clock.elapsed(), &injection.id);
+        lock(&self.watchdog).note_heal(self.clock.elapsed(), &injection.id);
+        self.is_recovery_reported &= injection.nodes.is_empty();
 
         // The host is not in the state that the run assumes, and the fault may even still be active.
         if let Some(reason) = &injection.no_effect
             && !injection.nodes.is_empty()
         {
-            self.watchdog
-                .abort(format!("{} had no proven effect: {reason}", injection.id));
+            lock(&self.watchdog).abort(format!("{} had no proven effect: {reason}", injection.id));
         }
     }
 
-    pub(crate) fn aborted(&self) -> Option<&Abort> {
-        self.watchdog.aborted()
+    pub(crate) fn aborted(&self) -> Option<Abort> {
+        lock(&self.watchdog).aborted().cloned()
     }
 
     /// Whether the run still waits for a former victim to pass the gate.
     pub(crate) fn is_recovering(&self) -> bool {
-        self.watchdog.is_recovering()
+        lock(&self.watchdog).is_recovering()
     }
 
     pub(crate) fn lost_nodes(&self) -> Nodes {
-        self.watchdog.lost_nodes()
+        lock(&self.watchdog).lost_nodes()
     }
 
     /// Kafka's Metadata names a random broker as the controller, so only the quorum knows.
     pub(crate) fn quorum_leader(&self) -> Option<i32> {
-        self.watchdog.quorum_leader()
+        lock(&self.watchdog).quorum_leader()
     }
 
     /// In a run without faults, gives the user's own restarts time to finish before the final reads.
     pub(crate) fn await_maintenance(&self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
-        while !self.has_faults && self.aborted().is_none() && Instant::now() < deadline {
+        while self.surveys.is_none() && self.aborted().is_none() && Instant::now() < deadline {
             let survey = self.surveyor.survey(&Scope::default());
             if survey
                 .find_problems(&Nodes::new(), &Outage::default())
@@ -158,53 +174,46 @@ impl Guard {
         }
     }
 
-    fn finish_survey(&mut self, progress: &Progress, screen: &Screen) {
-        let Some(pending) = self.pending.take_if(|pending| pending.thread.is_finished()) else {
-            return;
-        };
+    fn check_writes(&mut self, progress: &Progress) {
         let now = self.clock.elapsed();
-        self.surveyed_at = now;
+        if now >= self.writes_checked_at + PAUSE {
+            self.writes_checked_at = now;
+            lock(&self.watchdog)
+                .observe_writes(now, |time| progress.all_acked_after(time.as_nanos() as u64));
+        }
+    }
 
-        let was_recovering = self.watchdog.is_recovering();
-        let survey = pending.thread.join().expect("a survey does not panic");
-        self.watchdog.observe(pending.begun, &pending.scope, survey);
-        self.watchdog
-            .observe_writes(now, |time| progress.all_acked_after(time.as_nanos() as u64));
-
-        let problems = self.watchdog.problems();
-        if was_recovering && self.watchdog.lost_nodes().is_empty() {
+    fn report_health(&mut self, screen: &Screen) {
+        if !self.is_recovery_reported && self.lost_nodes().is_empty() {
+            self.is_recovery_reported = true;
             screen.log("the healed nodes are in sync again");
-        } else if pending.scope.is_thorough
-            && !problems.is_empty()
-            && now > self.reported_at + REPORT_EVERY
-        {
+        }
+
+        let now = self.clock.elapsed();
+        let is_waiting = lock(&self.watchdog).scope().is_thorough;
+        let problems = list_some(lock(&self.watchdog).problems(), "; ");
+        if is_waiting && !problems.is_empty() && now > self.reported_at + REPORT_EVERY {
             self.reported_at = now;
-            screen.log(&format!(
-                "waiting for a healthy cluster: {}",
-                list_some(problems, "; ")
-            ));
+            screen.log(&format!("waiting for a healthy cluster: {problems}"));
         }
     }
+}
 
-    fn start_survey(&mut self) {
-        let scope = self.watchdog.scope();
-        let pause = if scope.is_thorough {
-            SHORT_PAUSE
-        } else {
-            PAUSE
-        };
-        let begun = self.clock.elapsed();
-        if self.pending.is_some() || begun < self.surveyed_at + pause {
-            return;
+/// Ends once the guard is dropped.
+fn keep_surveying(watchdog: &Weak<Mutex<Watchdog>>, surveyor: &Surveyor, clock: RunClock) {
+    let mut due = Duration::ZERO;
+    while let Some(watchdog) = watchdog.upgrade() {
+        let begun = clock.elapsed();
+        let scope = lock(&watchdog).scope();
+        if scope.is_thorough || begun >= due {
+            let survey = surveyor.survey(&scope);
+            lock(&watchdog).observe(begun, &scope, survey);
+            due = clock.elapsed() + PAUSE;
         }
-
-        let surveyor = self.surveyor.clone();
-        let wanted = scope.clone();
-        let thread = thread::spawn(move || surveyor.survey(&wanted));
-        self.pending = Some(PendingSurvey {
-            begun,
-            scope,
-            thread,
-        });
+        sleep(SHORT_PAUSE);
     }
+}
+
+fn lock(watchdog: &Mutex<Watchdog>) -> MutexGuard<'_, Watchdog> {
+    watchdog.lock().expect("no holder panics")
 }

@@ -108,11 +108,7 @@ pub(crate) fn remove_leftovers(
         return Ok(done);
     }
     if are_written_to(&nodes, &names) {
-        done.push(
-            "kept the topics of a run that is still writing to them; it removes them when it ends"
-                .into(),
-        );
-        return Ok(done);
+        return Err(Refusal::StillWriting);
     }
 
     consent.obtain(

@@ -3,11 +3,13 @@
 //! Before a run, `review` shows its plan and asks for consent. During the run, the `guard` keeps surveying the cluster. It
 //! lets a fault through only if the cluster is healthy and tolerates it, and it aborts the run when something unplanned
 //! happens. The decisions are pure: `survey` has the health gate and the tolerance, `steps` says which nodes the faults can
-//! hit, and `watchdog` follows a run over time.
+//! hit, `availability` times the pauses of partitions, and `watchdog` follows a run over time.
 
 mod abort_if;
+mod availability;
 mod consent;
 mod guard;
+mod leaders;
 mod leftovers;
 mod review;
 mod steps;
@@ -21,7 +23,6 @@ pub(crate) use guard::Guard;
 pub(crate) use leftovers::{Mark, remove_leftovers, remove_marked};
 pub(crate) use review::{Admission, Rules, describe_cluster, review};
 pub(crate) use steps::choose_victims;
-pub(crate) use watchdog::Impact;
 
 use crate::cluster::AttachError;
 
@@ -54,6 +55,8 @@ pub(crate) enum Refusal {
     AbortIf(String),
     #[error("nothing was changed: this needs your consent; answer `y` at a terminal, or add --yes")]
     NoConsent,
+    #[error("a run is still writing to them, and removes them when it ends")]
+    StillWriting,
     #[error("cannot remove the topics and the consumer group of chronik-chaos: {0}")]
     Cleanup(String),
     #[error(transparent)]

@@ -1,21 +1,24 @@
 //! Checks a run against a deployed cluster and its agents before anything is changed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::abort_if::AbortIf;
 use super::leftovers::{is_group_taken, is_run_topic};
-use super::steps::{self, Forecast};
+use super::steps::{self, Cuts, Forecast};
 use super::survey::{Answer, Nodes, Outage, Survey};
 use super::surveyor::{Scope, Surveyor};
+use super::watchdog::{Impact, unavailable_max};
 use super::{Mark, Refusal, list_some, summary};
 use crate::cluster::{AttachError, Attachment, Target};
+use crate::nemesis::Victims;
 use crate::output;
-use crate::remote::in_parallel;
+use crate::remote::{Controllers, in_parallel};
 use crate::run::Plan;
-use crate::scenario::{Cluster, Fault};
+use crate::scenario::{CLIENTS, Cluster, Fault};
 use crate::schedule::Planned;
+use crate::span::Span;
 use crate::workload::GROUP;
 
 /// A healthy cluster has passing problems, such as the election for a new topic. The review waits this long for them.
@@ -45,6 +48,57 @@ pub(crate) struct Rules {
     pub(super) permitted: Outage,
     pub(super) abort_if: Option<String>,
     pub(super) surveyor: Surveyor,
+    /// How long a partition may go without being served.
+    pause_max: Span,
+    /// The numbers of the nodes that cannot be cut off from their controllers, with the reason.
+    inseparable: BTreeMap<u32, String>,
+}
+
+impl Rules {
+    pub(crate) fn predict_impact(
+        &self,
+        step: &Planned,
+        victims: &Victims,
+        target: &Target,
+    ) -> Impact {
+        let ids = target.ids();
+        let mut cuts = Cuts::default();
+        cuts.add(step, victims, target.nodes.len() as u32, self.pause_max);
+
+        let mut impact = Impact {
+            victims: victims.nodes.iter().map(|node| ids.id_of(*node)).collect(),
+            stuck_leaders: self.find_stuck_leaders(&cuts, target).into_keys().collect(),
+            ..Impact::default()
+        };
+        let is_cut = steps::drops_all_packets(step);
+        for &(from, to) in &victims.links {
+            if from == CLIENTS || to == CLIENTS {
+                impact.cuts_clients = is_cut;
+                impact.slows_clients = !is_cut;
+            } else if is_cut {
+                // TCP needs both directions.
+                impact.cut_links.insert((ids.id_of(from), ids.id_of(to)));
+                impact.cut_links.insert((ids.id_of(to), ids.id_of(from)));
+            }
+        }
+        impact
+    }
+
+    /// Returns the ids of the brokers that stay leaders although they cannot serve, each with an explanation.
+    fn find_stuck_leaders(&self, cuts: &Cuts, target: &Target) -> BTreeMap<i32, String> {
+        let mut stuck = BTreeMap::new();
+        for node in &target.nodes {
+            let id = node.id;
+            if cuts.isolated.contains(&node.number)
+                && let Some(reason) = self.inseparable.get(&node.number)
+            {
+                stuck.insert(id, format!("node {id} cannot be cut off from its controllers, and stays a leader when it is isolated ({reason})"));
+            } else if cuts.without_clients.contains(&node.number) {
+                stuck.insert(id, format!("node {id} stays a leader while it is cut off from its clients for {} or more", self.pause_max));
+            }
+        }
+        stuck
+    }
 }
 
 /// Returns a few lines about the cluster for `doctor`, and whether it passes the health gate.
@@ -127,7 +181,8 @@ pub(crate) fn review(
         leaders: vec![None; scenario.cluster.partitions as usize],
         ..Cluster::default()
     };
-    let forecast = steps::forecast(&steps, &cluster, &spared);
+    let pause_max = unavailable_max(&scenario.expect);
+    let forecast = steps::forecast(&steps, &cluster, &spared, pause_max);
     let mut outage = Outage::default();
     for numbers in &forecast.combinations {
         let victims: Nodes = numbers
@@ -146,7 +201,7 @@ pub(crate) fn review(
             .map_err(Refusal::AbortIf)?;
     }
 
-    let rules = Rules {
+    let mut rules = Rules {
         steps,
         spared,
         steady_node,
@@ -155,10 +210,25 @@ pub(crate) fn review(
         permitted: outage,
         abort_if: options.abort_if.clone(),
         surveyor,
+        pause_max,
+        inseparable: BTreeMap::new(),
     };
     let run_time = bound_run_time(plan, &forecast);
     connect_agents(&mut target, attachment, &rules, &forecast, run_time)?;
-    let caveats = check_steps(&mut target, &rules.steps, &forecast)?;
+    let mut caveats = check_steps(&mut target, &rules.steps, &forecast)?;
+    if !attachment.is_chronik {
+        find_controllers(&mut target, &mut rules, &forecast, &mut caveats);
+    }
+
+    for (id, reason) in rules.find_stuck_leaders(&forecast.cuts, &target) {
+        let outage = rules.baseline.predict_stuck_leaders(&Nodes::from([id]));
+        if !outage.is_empty() && !options.allow_outage {
+            return Err(Refusal::Outage(format!("{outage}, because {reason}")));
+        }
+        rules.permitted.add(outage);
+        caveats.insert(reason);
+    }
+
     let summary = summary::describe_plan(plan, attachment, &rules, &caveats);
     Ok(Admission {
         target,
@@ -252,6 +322,46 @@ fn connect_agents(
         return Err(Refusal::Impossible(list_some(failures, "; ")));
     }
     Ok(())
+}
+
+/// Tells each Kafka broker that a network fault can hit which controllers it has, or notes why it cannot lose them.
+fn find_controllers(
+    target: &mut Target,
+    rules: &mut Rules,
+    forecast: &Forecast,
+    caveats: &mut BTreeSet<String>,
+) {
+    let mut candidates: BTreeSet<u32> = BTreeSet::new();
+    for (step, numbers) in rules.steps.iter().zip(&forecast.candidates) {
+        if step.fault.is_between_hosts() {
+            candidates.extend(numbers);
+        }
+    }
+
+    let voters = &rules.baseline.voters;
+    for number in candidates {
+        let node = target.node(number);
+        // Among brokers that are also controllers, the rules for the peers cover the controllers' port.
+        if voters.contains(&node.id) && voters.is_subset(&rules.baseline.listed) {
+            continue;
+        }
+
+        let found = Controllers::read(&node.endpoint, node.id, voters).and_then(|controllers| {
+            let addresses = controllers.addresses.join(", ");
+            node.remote_mut().set_controllers(controllers)?;
+            Ok(addresses)
+        });
+        match found {
+            Ok(addresses) => {
+                caveats.insert(format!(
+                    "isolating a broker includes its links to {addresses}"
+                ));
+            }
+            Err(reason) => {
+                rules.inseparable.insert(number, reason);
+            }
+        }
+    }
 }
 
 /// Checks every step against every node that it can hit. Returns what the user should know about the faults.

@@ -24,6 +24,36 @@ pub(super) struct Forecast {
     pub(super) candidates: Vec<Numbers>,
     /// The sets of nodes that can be victims at the same time.
     pub(super) combinations: BTreeSet<Numbers>,
+    pub(super) cuts: Cuts,
+}
+
+/// The victims whose links drop all packets.
+#[derive(Debug, Default)]
+pub(super) struct Cuts {
+    /// These lose all other brokers. The cluster replaces them as leaders only if they lose their controllers too.
+    pub(super) isolated: Numbers,
+    /// These lose only their clients, and for longer than a partition may pause. The cluster does not notice that.
+    pub(super) without_clients: Numbers,
+}
+
+impl Cuts {
+    pub(super) fn add(&mut self, step: &Planned, victims: &Victims, nodes: u32, pause_max: Span) {
+        if !drops_all_packets(step) {
+            return;
+        }
+        for &victim in &victims.nodes {
+            if victims.isolates(victim, nodes) {
+                self.isolated.insert(victim);
+            } else if victims.has_link(victim, CLIENTS) && step.lasts >= Some(pause_max) {
+                self.without_clients.insert(victim);
+            }
+        }
+    }
+}
+
+pub(super) fn drops_all_packets(step: &Planned) -> bool {
+    step.fault == Fault::Partition
+        || (step.fault == Fault::Loss && step.with.percent >= Some(100.0))
 }
 
 /// Gives each step a start time and a duration, and orders the steps. An agent needs the duration, to end the fault by
@@ -141,11 +171,16 @@ fn find_losing_side(links: &[(u32, u32)]) -> Vec<u32> {
 
 /// Plays the schedule many times with random roles. In a large cluster this may miss a combination of overlapping
 /// faults. That is safe, because the gate admits only the outage that the plan has listed.
-pub(super) fn forecast(steps: &[Planned], cluster: &Cluster, spared: &[u32]) -> Forecast {
+pub(super) fn forecast(
+    steps: &[Planned],
+    cluster: &Cluster,
+    spared: &[u32],
+    pause_max: Span,
+) -> Forecast {
     let mut rng = Rng::new(1, "forecast");
     let mut forecast = Forecast {
         candidates: vec![Numbers::new(); steps.len()],
-        combinations: BTreeSet::new(),
+        ..Forecast::default()
     };
 
     for _ in 0..DRAWS_PER_NODE * cluster.nodes {
@@ -153,7 +188,9 @@ pub(super) fn forecast(steps: &[Planned], cluster: &Cluster, spared: &[u32]) -> 
         let mut active: Vec<(u32, Duration)> = Vec::new();
         for (step, candidates) in steps.iter().zip(&mut forecast.candidates) {
             let roles = with_random_roles(cluster, &mut rng);
-            let nodes = choose_victims(step, &roles, spared, &mut rng).nodes;
+            let victims = choose_victims(step, &roles, spared, &mut rng);
+            forecast.cuts.add(step, &victims, cluster.nodes, pause_max);
+            let nodes = victims.nodes;
             candidates.extend(&nodes);
 
             // A random fault and its neighbours wait for each other if the cluster does not tolerate both.
@@ -201,15 +238,21 @@ mod tests {
         fix_times(schedule::plan(&scenario, 1).unwrap(), &scenario, false)
     }
 
-    /// The victims that the steps can have at once among brokers 0, 1 and 7.
-    fn combinations(toml: &str, spared: &[u32]) -> String {
-        let cluster = Cluster {
+    const PAUSE_MAX: Span = Span::from_ms(10_000);
+
+    fn cluster() -> Cluster {
+        Cluster {
             nodes: 3,
             ids: NodeIds::new(vec![0, 1, 7]),
             leaders: vec![None],
             ..Cluster::default()
-        };
-        let sets = forecast(&steps(toml), &cluster, spared)
+        }
+    }
+
+    /// The victims that the steps can have at once among brokers 0, 1 and 7.
+    fn combinations(toml: &str, spared: &[u32]) -> String {
+        let cluster = cluster();
+        let sets = forecast(&steps(toml), &cluster, spared, PAUSE_MAX)
             .combinations
             .into_iter();
         let names: Vec<String> = sets
@@ -240,6 +283,27 @@ mod tests {
             let toml = format!("step = [{{ at = '1s', fault = '{fault}', target = '{target}' }}]");
             assert_eq!(combinations(&toml, &[]), expected, "{toml}");
             assert_eq!(combinations(&toml, &[1]), with_protection, "{toml}");
+        }
+    }
+
+    #[test]
+    fn the_forecast_knows_which_victims_lose_their_peers_or_only_their_clients() {
+        // A step, and how many nodes it can isolate, and leave without clients for too long.
+        let rows = [
+            ("'partition', target = 'isolate(leader(0))'", 3, 0),
+            ("'partition', target = 'isolate_all(n1)'", 1, 0),
+            ("'partition', target = 'one_way(n0, n1)'", 0, 0),
+            ("'partition', target = 'clients(n1)'", 0, 1),
+            ("'partition', target = 'clients(n1)', for = '5s'", 0, 0),
+            ("'loss', target = 'isolate(n1)'", 0, 0),
+            ("'loss', target = 'isolate(n1)', with.percent = 100.0", 1, 0),
+        ];
+
+        for (step, isolated, without_clients) in rows {
+            let planned = steps(&format!("step = [{{ at = '1s', fault = {step} }}]"));
+            let cuts = forecast(&planned, &cluster(), &[], PAUSE_MAX).cuts;
+            assert_eq!(cuts.isolated.len(), isolated, "{step}");
+            assert_eq!(cuts.without_clients.len(), without_clients, "{step}");
         }
     }
 

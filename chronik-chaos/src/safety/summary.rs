@@ -189,7 +189,7 @@ fn describe_aborts(scenario: &Scenario, rules: &Rules) -> Vec<String> {
     let mut lines = vec![
         "another node fails, an agent goes silent, or a guarantee is violated".to_owned(),
         format!(
-            "a partition is unavailable for {}, or a recovery takes {}",
+            "a partition of any topic is unavailable for {}, or a recovery takes {}",
             unavailable_max(expect),
             expect.recover_max
         ),

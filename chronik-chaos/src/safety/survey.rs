@@ -5,11 +5,14 @@ use std::fmt;
 
 use chronik_client::Partition;
 
+use super::availability::Symptom;
 use super::leftovers::is_run_topic;
 use super::list_some;
 
 /// Broker ids.
 pub(super) type Nodes = BTreeSet<i32>;
+/// Directed links between brokers, by their ids.
+pub(super) type Links = BTreeSet<(i32, i32)>;
 
 const QUORUM: &str = "the metadata quorum";
 
@@ -23,6 +26,8 @@ pub(super) struct Survey {
     pub(super) listed: Nodes,
     /// A topic has no partitions if the broker withheld them. Observers are not among the replicas.
     pub(super) topics: BTreeMap<String, Vec<Partition>>,
+    /// What the leaders have shown of their partitions, by the name of the partition.
+    pub(super) symptoms: BTreeMap<String, Symptom>,
     /// What else forbids a fault: reassignments, hidden topics, and facts that could not be read.
     pub(super) obstacles: Vec<String>,
     /// This and the following fields are filled only by a thorough survey.
@@ -134,38 +139,62 @@ impl Survey {
         failed
     }
 
-    /// Names the partitions that cannot take writes, apart from this outage. `unseen` are the nodes that a fault has cut
-    /// off from this tool, so that their silence means nothing.
-    pub(super) fn find_unavailable(
+    /// Names the partitions that may not be taking writes, apart from this outage.
+    pub(super) fn find_symptoms(
         &self,
         baseline: &Survey,
-        unseen: &Nodes,
+        cut_links: &Links,
         outage: &Outage,
-    ) -> Vec<String> {
+    ) -> BTreeMap<String, Symptom> {
+        let mut symptoms = BTreeMap::new();
         if outage.stops_quorum {
-            return Vec::new();
+            return symptoms;
         }
         if self.listed.is_empty() {
-            return vec!["the cluster's metadata".to_owned()];
+            symptoms.insert("the cluster's metadata".to_owned(), Symptom::Unavailable);
         }
 
-        let mut unavailable = Vec::new();
-        for (name, partitions) in self.topics_outside(outage) {
+        for (topic, partitions) in self.topics_outside(outage) {
             if partitions.is_empty() {
-                unavailable.push(format!("topic {name}"));
+                symptoms.insert(format!("topic {topic}"), Symptom::Unavailable);
             }
             for partition in partitions {
-                let has_leader = partition.leader.is_some_and(|id| {
-                    unseen.contains(&id) || self.answers.get(&id) == Some(&Answer::Up)
-                });
-                if !has_leader
-                    || partition.in_sync.len() < baseline.required_replicas(name, partition)
+                let name = name_partition(topic, partition.index);
+                if !self.has_working_leader(partition, cut_links)
+                    || partition.in_sync.len() < baseline.required_replicas(topic, partition)
                 {
-                    unavailable.push(format!("partition {name}/{}", partition.index));
+                    symptoms.insert(name, Symptom::Unavailable);
+                } else if let Some(symptom) = self.symptoms.get(&name) {
+                    symptoms.insert(name, *symptom);
                 }
             }
         }
-        unavailable
+        symptoms
+    }
+
+    fn has_working_leader(&self, partition: &Partition, cut_links: &Links) -> bool {
+        let Some(leader) = partition.leader else {
+            return false;
+        };
+        // Kafka commits only what the whole ISR has. An idle partition would not show that in its offsets.
+        let awaits_follower = !self.needs_majority
+            && partition
+                .in_sync
+                .iter()
+                .any(|follower| cut_links.contains(&(leader, *follower)));
+        self.answers.get(&leader) == Some(&Answer::Up) && !awaits_follower
+    }
+
+    /// Returns what can stop if these nodes stay leaders without serving. Any replica may be the leader by then.
+    pub(super) fn predict_stuck_leaders(&self, stuck: &Nodes) -> Outage {
+        let mut outage = Outage::default();
+        for (name, partitions) in &self.topics {
+            let mut replicas = partitions.iter().flat_map(|partition| &partition.replicas);
+            if replicas.any(|id| stuck.contains(id)) {
+                outage.topics.insert(name.clone());
+            }
+        }
+        outage
     }
 
     /// Returns what would stop without these nodes, in a cluster that has passed the gate.
@@ -293,6 +322,10 @@ impl fmt::Display for Outage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&list_some(self.names(), ", "))
     }
+}
+
+pub(super) fn name_partition(topic: &str, index: i32) -> String {
+    format!("partition {topic}/{index}")
 }
 
 fn majority(members: usize) -> usize {

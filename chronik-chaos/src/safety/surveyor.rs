@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::thread;
 use std::time::Duration;
 
 use chronik_admin::OBSERVERS_TAG;
@@ -10,12 +9,14 @@ use chronik_client::{ClientError, Partition};
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::{DescribeLogDirsRequest, ListPartitionReassignmentsRequest};
 
+use super::leaders::probe_leader;
 use super::list_some;
 use super::survey::{Answer, Nodes, Survey};
 use crate::cluster::{Attachment, HealthSource};
 use crate::kafka::{
     AdminClient, CALL_TIMEOUT, Endpoint, NEEDS_ACLS, User, check_code, error_code, name_of,
 };
+use crate::remote::in_parallel;
 
 /// A victim is expected to be silent, and should not hold up the survey.
 const VICTIM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,6 +41,8 @@ pub(super) struct Scope {
     pub(super) is_thorough: bool,
     /// The nodes that need not answer.
     pub(super) excused: Nodes,
+    /// The excused nodes whose responses a fault delays, so that they need the full timeout.
+    pub(super) slowed: Nodes,
     /// Further nodes whose view of the cluster may be outdated.
     pub(super) recovering: Nodes,
 }
@@ -61,7 +64,7 @@ impl Surveyor {
     pub(super) fn survey(&self, scope: &Scope) -> Survey {
         let mut survey = Survey {
             needs_majority: self.is_chronik,
-            answers: self.ping_all(&scope.excused),
+            answers: self.ping_all(scope),
             ..Survey::default()
         };
         if let Err(obstacle) = self.read_cluster(scope, &mut survey) {
@@ -81,26 +84,31 @@ impl Surveyor {
             .min()
     }
 
-    fn ping_all(&self, excused: &Nodes) -> BTreeMap<i32, Answer> {
-        thread::scope(|threads| {
-            let mut pings = Vec::new();
-            for id in &self.members {
-                let is_excused = excused.contains(id);
-                pings.push((*id, threads.spawn(move || self.ping(*id, is_excused))));
-            }
-            pings
-                .into_iter()
-                .map(|(id, ping)| (id, ping.join().expect("a ping does not panic")))
-                .collect()
-        })
+    fn ping_all(&self, scope: &Scope) -> BTreeMap<i32, Answer> {
+        BTreeMap::from_iter(in_parallel(&self.members, |id| {
+            (*id, self.ping(*id, scope))
+        }))
+    }
+
+    /// On Chronik only victims are asked, because the request wakes hibernating partitions, and because a leader that
+    /// cannot reach a majority steps down, which Metadata shows.
+    fn probe_leaders(&self, scope: &Scope, survey: &mut Survey) {
+        let leaders = self.endpoints.iter().filter(|(id, _)| {
+            survey.answers[*id] == Answer::Up && (!self.is_chronik || scope.excused.contains(*id))
+        });
+        let symptoms = in_parallel(leaders, |(id, endpoint)| {
+            probe_leader(*id, endpoint, survey)
+        });
+        survey.symptoms = symptoms.into_iter().flatten().collect();
     }
 
     /// Connecting includes a request for the cluster id.
-    fn ping(&self, id: i32, is_excused: bool) -> Answer {
+    fn ping(&self, id: i32, scope: &Scope) -> Answer {
         let Some(endpoint) = self.endpoints.get(&id) else {
             return Answer::Down;
         };
-        let timeout = if is_excused {
+        let is_excused = scope.excused.contains(&id);
+        let timeout = if is_excused && !scope.slowed.contains(&id) {
             VICTIM_TIMEOUT
         } else {
             CALL_TIMEOUT
@@ -149,6 +157,7 @@ impl Surveyor {
                     .collect(),
             );
         }
+        self.probe_leaders(scope, survey);
 
         // While a node is missing, the gate is closed anyway.
         if !scope.is_thorough || !is_complete {

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::availability::Availability;
 use super::list_some;
-use super::survey::{Answer, Nodes, Outage, Survey};
+use super::survey::{Answer, Links, Nodes, Outage, Survey};
 use super::surveyor::Scope;
 use crate::scenario::Expect;
-use crate::soak::Stalls;
 use crate::span::Span;
 
 /// A node that no fault has touched counts as failed once it has been unreachable for this long.
@@ -26,6 +26,12 @@ pub(crate) struct Impact {
     pub(crate) victims: Nodes,
     /// It also keeps this tool from reaching the victims.
     pub(crate) cuts_clients: bool,
+    /// It delays or drops some packets between the victims and this tool.
+    pub(crate) slows_clients: bool,
+    /// The links that carry no connection.
+    pub(crate) cut_links: Links,
+    /// The victims that stay leaders although they cannot serve. That is an outage, and needs consent.
+    pub(crate) stuck_leaders: Nodes,
 }
 
 /// Why a run ends early.
@@ -65,7 +71,9 @@ pub(super) struct Watchdog {
     suspects: BTreeMap<i32, Duration>,
     /// Untouched nodes that have failed.
     failed: Nodes,
-    unavailable: Stalls,
+    /// The stuck leaders among the active and the recovering victims.
+    stuck_leaders: Nodes,
+    availability: Availability,
     /// Every partition of the run's own topic has yet to acknowledge a batch that was sent after this time.
     writes_due_since: Duration,
     /// What the gate found wrong last.
@@ -93,7 +101,8 @@ impl Watchdog {
             gate: Gate::Unused,
             suspects: BTreeMap::new(),
             failed: Nodes::new(),
-            unavailable: Stalls::default(),
+            stuck_leaders: Nodes::new(),
+            availability: Availability::default(),
             writes_due_since: Duration::ZERO,
             problems: Vec::new(),
             has_given_up: false,
@@ -106,6 +115,7 @@ impl Watchdog {
         Scope {
             is_thorough: self.gate != Gate::Unused || !self.recovering.is_empty(),
             excused: self.excused(),
+            slowed: self.victims_of(|impact| impact.slows_clients),
             recovering: self.recovering.clone(),
         }
     }
@@ -113,7 +123,7 @@ impl Watchdog {
     /// Takes a survey that was begun at this time with this scope.
     pub(super) fn observe(&mut self, begun: Duration, scope: &Scope, survey: Survey) {
         let touched = &self.excused() | &self.recovering;
-        let outage = self.baseline.predict_outage(&touched);
+        let outage = self.predict_outage(&touched);
         self.check_untouched_nodes(begun, &survey, &touched, &outage);
         self.check_availability(begun, &survey, &outage);
 
@@ -130,9 +140,10 @@ impl Watchdog {
         has_acked_after: impl FnOnce(Duration) -> bool,
     ) {
         let are_writes_due = !self.active.is_empty()
-            && self.unseen().is_empty()
             && self
-                .baseline
+                .victims_of(|impact| impact.cuts_clients || impact.slows_clients)
+                .is_empty()
+            && self
                 .predict_outage(&(&self.excused() | &self.recovering))
                 .is_empty();
         if !are_writes_due || has_acked_after(self.writes_due_since) {
@@ -159,7 +170,8 @@ impl Watchdog {
 
     /// Returns whether the cluster tolerates these victims too. If it does not, the fault waits for the active ones to
     /// end; without any, the run aborts. With `needs_fresh_victims`, it also waits while one of them has another fault.
-    pub(super) fn admit(&mut self, victims: &Nodes, needs_fresh_victims: bool) -> bool {
+    pub(super) fn admit(&mut self, impact: &Impact, needs_fresh_victims: bool) -> bool {
+        let victims = &impact.victims;
         self.gate = Gate::Unused;
         let mut touched = &self.excused() | &self.recovering;
         if needs_fresh_victims && !touched.is_disjoint(victims) {
@@ -167,10 +179,9 @@ impl Watchdog {
         }
 
         touched.extend(self.recently_hit.keys());
-        let excess = self
-            .baseline
-            .predict_outage(&(&touched | victims))
-            .beyond(&self.permitted);
+        let mut outage = self.predict_outage(&(&touched | victims));
+        outage.add(self.baseline.predict_stuck_leaders(&impact.stuck_leaders));
+        let excess = outage.beyond(&self.permitted);
         if !excess.is_empty() && touched.is_empty() {
             self.abort(format!(
                 "the next fault would stop {excess}, which the plan did not foresee"
@@ -179,12 +190,22 @@ impl Watchdog {
         excess.is_empty()
     }
 
+    /// Comes before the injection, so that no survey sees its effect without knowing the cause.
     pub(super) fn note_injection(&mut self, now: Duration, id: &str, impact: Impact) {
-        if self.baseline.needs_majority {
+        self.availability.note_fault();
+        self.stuck_leaders.extend(&impact.stuck_leaders);
+        self.active.push((id.to_owned(), impact));
+        self.note_effect(now);
+    }
+
+    /// The latest fault is in effect from now on.
+    pub(super) fn note_effect(&mut self, now: Duration) {
+        if self.baseline.needs_majority
+            && let Some((_, impact)) = self.active.last()
+        {
             self.recently_hit
                 .extend(impact.victims.iter().map(|victim| (*victim, now)));
         }
-        self.active.push((id.to_owned(), impact));
         self.note_change(now);
     }
 
@@ -245,24 +266,52 @@ impl Watchdog {
     }
 
     fn check_availability(&mut self, begun: Duration, survey: &Survey, outage: &Outage) {
+        let cut_links: Links = self
+            .active
+            .iter()
+            .flat_map(|(_, impact)| &impact.cut_links)
+            .copied()
+            .collect();
+        let symptoms = survey.find_symptoms(&self.baseline, &cut_links, outage);
+        let is_complete = outage.stops_quorum || !survey.listed.is_empty();
+        self.availability.observe(begun, symptoms, is_complete);
+
         let limit = unavailable_max(&self.expect);
-        let unavailable = survey.find_unavailable(&self.baseline, &self.unseen(), outage);
-        if let Some(name) = self.unavailable.observe(begun, unavailable, limit.0) {
+        let overdue = self.availability.list_overdue(limit.0);
+        if !overdue.is_empty() {
+            let verb = if overdue.len() == 1 { "has" } else { "have" };
+            let names = list_some(overdue, ", ");
             self.abort_as_too_slow(format!(
-                "{name} has been unavailable for more than {limit} (elect_max)"
+                "{names} {verb} been unavailable for more than {limit} (elect_max)"
             ));
         }
     }
 
+    fn predict_outage(&self, victims: &Nodes) -> Outage {
+        let mut outage = self.baseline.predict_outage(victims);
+        outage.add(
+            self.baseline
+                .predict_stuck_leaders(&(victims & &self.stuck_leaders)),
+        );
+        outage
+    }
+
     fn check_gate(&mut self, begun: Duration, survey: Survey) {
         let excused = self.excused();
-        let outage = self.baseline.predict_outage(&excused);
+        let outage = self.predict_outage(&excused);
         self.problems = survey.find_problems(&excused, &outage);
+        // The run must not end, or go on to its next fault, in the middle of a pause. Overlapping faults need not wait.
+        let paused = self.availability.list_paused();
+        if self.problems.is_empty() && excused.is_empty() && !paused.is_empty() {
+            self.problems
+                .push(format!("no leader serves {}", list_some(paused, ", ")));
+        }
 
         if self.problems.is_empty() {
             // During an outage, the gate cannot tell whether a former victim has caught up.
             if outage.is_empty() || self.active.is_empty() {
                 self.recovering.clear();
+                self.stuck_leaders.retain(|id| excused.contains(id));
                 self.recently_hit
                     .retain(|_, hit_at| begun < *hit_at + ISR_DELAY);
             }
@@ -313,9 +362,11 @@ impl Watchdog {
         victims.chain(&self.failed).copied().collect()
     }
 
-    fn unseen(&self) -> Nodes {
-        let cuts = self.active.iter().filter(|(_, impact)| impact.cuts_clients);
-        cuts.flat_map(|(_, impact)| &impact.victims)
+    fn victims_of(&self, matches: impl Fn(&Impact) -> bool) -> Nodes {
+        self.active
+            .iter()
+            .filter(|(_, impact)| matches(impact))
+            .flat_map(|(_, impact)| &impact.victims)
             .copied()
             .collect()
     }
@@ -324,10 +375,18 @@ impl Watchdog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::safety::availability::Symptom;
     use crate::safety::survey::tests::{healthy, orders};
 
     fn at(second: u64) -> Duration {
         Duration::from_secs(second)
+    }
+
+    fn hitting(ids: &[i32]) -> Impact {
+        Impact {
+            victims: ids.iter().copied().collect(),
+            ..Impact::default()
+        }
     }
 
     fn whole() -> Survey {
@@ -350,7 +409,7 @@ mod tests {
         let mut watchdog = Watchdog::new(&Expect::default(), whole(), Outage::default());
         let impact = Impact {
             victims: Nodes::from([id]),
-            cuts_clients: false,
+            ..Impact::default()
         };
         watchdog.note_injection(at(1), "first", impact);
         watchdog
@@ -366,7 +425,7 @@ mod tests {
         assert!(!watchdog.request_gate(at(2)));
         observe(&mut watchdog, 2, with_answer(1, Answer::Down));
         assert!(watchdog.request_gate(at(3)));
-        assert!(!watchdog.admit(&Nodes::from([2]), false));
+        assert!(!watchdog.admit(&hitting(&[2]), false));
 
         watchdog.note_heal(at(5), "first");
         assert!(!watchdog.request_gate(at(5)));
@@ -382,7 +441,7 @@ mod tests {
         assert!(!watchdog.request_gate(at(7)) && watchdog.is_recovering());
 
         observe(&mut watchdog, 7, whole());
-        assert!(watchdog.request_gate(at(8)) && watchdog.admit(&Nodes::from([2]), false));
+        assert!(watchdog.request_gate(at(8)) && watchdog.admit(&hitting(&[2]), false));
         assert!(!watchdog.request_gate(at(8)), "one survey admits one fault");
         assert_eq!(reason(&watchdog), "");
     }
@@ -396,7 +455,7 @@ mod tests {
         let mut watchdog = Watchdog::new(&Expect::default(), survey.clone(), Outage::default());
         let impact = Impact {
             victims: Nodes::from([1]),
-            cuts_clients: false,
+            ..Impact::default()
         };
         watchdog.note_injection(at(1), "short", impact);
         watchdog.note_heal(at(3), "short");
@@ -405,7 +464,7 @@ mod tests {
             watchdog.request_gate(at(second));
             observe(&mut watchdog, second, survey.clone());
             assert!(watchdog.request_gate(at(second)));
-            assert_eq!(watchdog.admit(&Nodes::from([2]), false), is_admitted);
+            assert_eq!(watchdog.admit(&hitting(&[2]), false), is_admitted);
         }
         assert_eq!(reason(&watchdog), "");
     }
@@ -415,7 +474,7 @@ mod tests {
         let mut watchdog = Watchdog::new(&Expect::default(), whole(), Outage::default());
         watchdog.request_gate(at(1));
         observe(&mut watchdog, 1, healthy(&[0, 1, 2], 3));
-        assert!(watchdog.request_gate(at(2)) && !watchdog.admit(&Nodes::from([2]), false));
+        assert!(watchdog.request_gate(at(2)) && !watchdog.admit(&hitting(&[2]), false));
         assert!(reason(&watchdog).contains("would stop orders"));
     }
 
@@ -452,6 +511,57 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_that_does_not_serve_aborts_the_run_although_metadata_is_healthy() {
+        let mut uncommitted = whole();
+        uncommitted.symptoms.insert(
+            "partition orders/0".into(),
+            Symptom::Uncommitted { high_watermark: 7 },
+        );
+        let isolation = Impact {
+            cut_links: Links::from([(0, 1), (0, 2)]),
+            ..hitting(&[0])
+        };
+        let client_cut = Impact {
+            cuts_clients: true,
+            ..hitting(&[0])
+        };
+        let rows = [
+            (hitting(&[1]), uncommitted),
+            (isolation, whole()),
+            (client_cut, with_answer(0, Answer::Silent("timeout".into()))),
+        ];
+
+        for (impact, survey) in rows {
+            let mut watchdog = Watchdog::new(&Expect::default(), whole(), Outage::default());
+            watchdog.note_injection(at(1), "first", impact);
+            for second in [2, 62, 63] {
+                assert_eq!(reason(&watchdog), "");
+                observe(&mut watchdog, second, survey.clone());
+            }
+            assert!(reason(&watchdog).contains("orders/0 has been unavailable"));
+        }
+    }
+
+    #[test]
+    fn a_leader_that_keeps_its_controllers_is_isolated_only_with_consent() {
+        let impact = Impact {
+            cut_links: Links::from([(0, 1), (0, 2)]),
+            stuck_leaders: Nodes::from([0]),
+            ..hitting(&[0])
+        };
+        let mut watchdog = Watchdog::new(&Expect::default(), whole(), Outage::default());
+        assert!(!watchdog.admit(&impact, false));
+
+        let permitted = whole().predict_stuck_leaders(&impact.stuck_leaders);
+        let mut watchdog = Watchdog::new(&Expect::default(), whole(), permitted);
+        assert!(watchdog.admit(&impact, false));
+        watchdog.note_injection(at(1), "first", impact);
+        observe(&mut watchdog, 2, whole());
+        observe(&mut watchdog, 200, whole());
+        assert_eq!(reason(&watchdog), "");
+    }
+
+    #[test]
     fn a_victim_that_stays_down_and_writes_that_hang_are_too_slow() {
         let mut watchdog = with_victim(1);
         watchdog.note_heal(at(5), "first");
@@ -475,13 +585,13 @@ mod tests {
             whole(),
             whole().predict_outage(&victims),
         );
-        assert!(watchdog.admit(&victims, false));
+        assert!(watchdog.admit(&hitting(&[0, 1, 2]), false));
         watchdog.note_injection(
             at(1),
             "first",
             Impact {
                 victims,
-                cuts_clients: false,
+                ..Impact::default()
             },
         );
 

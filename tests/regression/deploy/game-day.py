@@ -1,5 +1,6 @@
 """Follows docs/game-day.md on three hosts behind sshd whose broker ids are 0, 1 and 7, or runs the soak against them."""
 
+import contextlib
 import json
 import re
 from pathlib import Path
@@ -10,12 +11,14 @@ from hosts import Hosts
 
 IDS = (0, 1, 7)
 USAGE, REFUSED, INCONCLUSIVE = 2, 3, 4
+# The seconds for which the built-in game day lets a partition pause.
+PAUSE_MAX = 45
 
 SCENARIO = """name = "{name}"
 duration = "10s"
 cluster.partitions = 2
 workload.rate = 20
-expect = {{ recover_max = "5m", elect_max = "3m", acked_min = 1 }}
+expect = {{ recover_max = "5m", elect_max = "{elect_max}", acked_min = 1 }}
 {steps}
 """
 NO_EFFECT = 'step = [{ at = "1s", fault = "loss", target = "isolate(n0)", for = "2s", with = { percent = 0.0 } }]'
@@ -26,6 +29,9 @@ OUTAGE = """step = [
   { at = "2s", fault = "kill", target = "n7", for = "3s" },
 ]"""
 LONG_KILL = 'step = [{ at = "1s", fault = "kill", target = "n1", for = "10m" }]'
+LONG_ISOLATION = 'step = [{ at = "1s", fault = "partition", target = "isolate(n1)", for = "55s" }]'
+# It ends before Kafka would drop a follower from the ISR.
+HARMLESS = 'step = [{ id = "harmless", at = "1s", fault = "storm", target = "n7", for = "25s", with = { count = 1 } }]'
 NO_PEERS = """table inet peers {
     chain in { type filter hook input priority 0; tcp sport 9192 drop; tcp dport 9192 drop; }
 }
@@ -44,8 +50,8 @@ def chaos(hosts, code, text, *arguments, timeout=1800):
     check("chaos" not in topics, f"a topic is left:\n{topics}")
 
 
-def write_scenario(hosts, name, steps):
-    (hosts.dir / f"{name}.toml").write_text(SCENARIO.format(name=name, steps=steps))
+def write_scenario(hosts, name, steps, elect_max="3m"):
+    (hosts.dir / f"{name}.toml").write_text(SCENARIO.format(name=name, steps=steps, elect_max=elect_max))
     return f"{name}.toml"
 
 
@@ -106,9 +112,80 @@ def check_second_failure(hosts):
     common.wait_for("the abort", lambda: "no contact with the metadata quorum, although" in tool.log.read_text())
 
     hosts.nodes[0].shell("nft delete table inet peers")
+    await_verdict(tool, "INCONCLUSIVE")
+    check(tool.popen.returncode == INCONCLUSIVE, f"the run exited with {tool.popen.returncode}")
+
+
+@contextlib.contextmanager
+def application(hosts):
+    """Runs an independent producer on `orders`, and requires that it pauses no longer than the game day's plan allows."""
+    python = common.python_with("timed-producer", "confluent-kafka==2.16.1")
+    script = Path(__file__).with_name("timed_producer.py")
+    producer = common.Process("the application", python, script, hosts.bootstrap, host=hosts.operator)
+    yield
+    producer.popen.stdin.close()
+    producer.wait()
+    pause = float(producer.tail(1))
+    step(f"the application's longest pause: {pause} s")
+    check(pause <= PAUSE_MAX, f"the plan allowed only {PAUSE_MAX} s")
+
+
+def check_way_back(hosts):
+    step("a broker that could not be started again is not killed")
+    machine = hosts.nodes[1]
+    drop_in = f"/etc/systemd/system/{hosts.broker}.service.d/broken.conf"
+    machine.write(drop_in, "[Service]\nExecStart=\nExecStart=/opt/removed/broker\n")
+    machine.shell("systemctl daemon-reload")
+    chaos(hosts, REFUSED, "/opt/removed/broker does not exist", "run", write_scenario(hosts, "kill", LONG_KILL), "--yes")
+    machine.shell(f"rm {drop_in}; systemctl daemon-reload")
+
+
+def check_isolation(hosts):
+    step("an isolation that cannot include the controller needs --allow-outage")
+    scenario = write_scenario(hosts, "isolation", LONG_ISOLATION, f"{PAUSE_MAX}s")
+    hosts.nodes[1].shell("grep -v controller /mnt/hosts > /etc/hosts")
+    chaos(hosts, REFUSED, "node 1 cannot be cut off from its controllers", "run", scenario, "--yes")
+    chaos(hosts, 0, "WILL STOP", "run", scenario, "--dry-run", "--allow-outage")
+    hosts.nodes[1].shell("cp /mnt/hosts /etc/hosts")
+
+    step("the controller fences an isolated broker, and no other")
+    with application(hosts):
+        tool = hosts.start_chaos("run", scenario, "--duration=1m", "--yes", "--target=staging.toml", "--upload")
+
+        def is_fenced():
+            tool.check_running()
+            metadata = json.loads(run("kcat", "-b", "node-0:9092", "-L", "-J", "-m", "60", host=hosts.operator))
+            return {broker["id"] for broker in metadata["brokers"]} == {0, 7}
+
+        common.wait_for("broker 1 to be fenced", is_fenced, timeout=900, interval=2)
+        await_verdict(tool, "PASS")
+
+
+def check_watch(hosts):
+    step("a partition of the user that commits nothing ends the fault, although Metadata shows it as healthy")
+    scenario = write_scenario(hosts, "watch", HARMLESS, "8s")
+    with application(hosts):
+        tool = hosts.start_chaos("run", scenario, "--duration=30s", "--yes", "--target=staging.toml")
+        common.wait_for("the fault", lambda: "harmless storm" in tool.log.read_text())
+        run("nft", "--file", "-", input=NO_PEERS.replace("9192", "9094"), host=hosts.nodes[0])
+        common.wait_for("the heal", lambda: "harmless has" in tool.log.read_text())
+        hosts.nodes[0].shell("nft delete table inet peers")
+        await_verdict(tool, "LIVENESS")
+    check(re.search("aborting and healing: .*partition orders/", tool.log.read_text()), "the abort does not name the user's topic")
+
+
+def await_verdict(tool, verdict):
     common.wait_for("the end of the run", lambda: tool.popen.poll() is not None, timeout=900)
     print(tool.log.read_text(), flush=True)
-    check(tool.popen.returncode == INCONCLUSIVE, f"the run exited with {tool.popen.returncode}")
+    check(re.search(f"^{verdict} ", tool.log.read_text(), re.MULTILINE), f"the verdict is not {verdict}")
+
+
+def check_dedicated_controller(hosts):
+    check_isolation(hosts)
+    check_watch(hosts)
+    step("the game day of the guide, beside an application")
+    with application(hosts):
+        chaos(hosts, 0, f"is unavailable for {PAUSE_MAX}s", "run", "game-day", "--yes", "--seed=7")
 
 
 def check_soak(hosts, minutes):
@@ -124,17 +201,21 @@ def check_soak(hosts, minutes):
 
 def add_options(parser):
     parser.add_argument("--broker", choices=["chronik", "kafka"], default="chronik")
+    parser.add_argument("--controller", action="store_true", help="run only the cases for Kafka with a dedicated controller")
     parser.add_argument("--soak", type=int, metavar="MINUTES", help="run only the soak; its first restart is in minute 3")
     parser.add_argument("--picture", type=Path, metavar="FILE", help="write the chart of the report, as in docs/game-day.svg")
 
 
 def check_game_day(args):
-    hosts = Hosts(args.bin, args.broker, ids=IDS)
+    hosts = Hosts(args.bin, "kafka" if args.controller else args.broker, ids=IDS, controller=args.controller)
     run("chronikctl", "context", "add", "staging", "-b", hosts.bootstrap, host=hosts.operator)
-    (hosts.dir / "staging.toml").write_text(f'context = "staging"\nssh = {{ unit = "{args.broker}", sudo = true }}\n')
+    (hosts.dir / "staging.toml").write_text(f'context = "staging"\nssh = {{ unit = "{hosts.broker}", sudo = true }}\n')
 
     if args.soak:
         check_soak(hosts, args.soak)
+    elif args.controller:
+        check_dedicated_controller(hosts)
+        check_way_back(hosts)
     else:
         check_refusals(hosts)
         check_runs(hosts, args.picture)

@@ -75,6 +75,20 @@ offsets.topic.num.partitions=4
 transaction.state.log.num.partitions=4
 log.cleaner.dedupe.buffer.size=8388608
 """
+# These lines override the ones above.
+BROKER_ONLY = """process.roles=broker
+controller.quorum.voters=100@controller:9093
+listeners=PLAINTEXT://:9092,INTERNAL://:9094
+"""
+CONTROLLER_CONFIG = """process.roles=controller
+node.id=100
+controller.quorum.voters=100@controller:9093
+listeners=CONTROLLER://:9093
+controller.listener.names=CONTROLLER
+log.dirs={dir}
+min.insync.replicas=2
+"""
+KAFKA_FORMAT = "kafka.tools.StorageTool format -t Z2FtZS1kYXktY2x1c3Rlcg -c"
 KAFKA_UNIT = """[Service]
 ExecStart={command}
 User=kafka
@@ -112,10 +126,11 @@ class Hosts:
 
     `broker` is "chronik" or "kafka", which also names the unit, the user and the directory in /var/lib. Kafka's hosts
     lack `chronik-chaos`, so a run needs `--upload`. With `systemd=False` the hosts have no `systemctl`, and
-    `START_COMMAND` starts the broker. `settings` are further lines of the broker's configuration.
+    `START_COMMAND` starts the broker. `settings` are further lines of the broker's configuration. With
+    `controller=True`, Kafka has a dedicated controller on a further host, which has no sshd.
     """
 
-    def __init__(self, programs, broker="chronik", ids=(1, 2, 3), systemd=True, disk="1G", settings=""):
+    def __init__(self, programs, broker="chronik", ids=(1, 2, 3), systemd=True, disk="1G", settings="", controller=False):
         self.programs = programs
         self.broker = broker
         self.systemd = systemd
@@ -129,6 +144,9 @@ class Hosts:
         network = common.Network()
         self.operator = network.host("operator")
         hosts = {id: network.host(f"node-{id}") for id in ids}
+        if controller:
+            self._start_controller(network.host("controller"))
+            settings += BROKER_ONLY
         (self._files / "hosts").write_text(network.hosts_file.read_text())
         self._prepare_ssh()
         self.nodes = {id: self._boot(host, disk) for id, host in hosts.items()}
@@ -144,6 +162,13 @@ class Hosts:
         self.inventory = self.dir / "inventory.toml"
         service = f'unit = "{broker}"' if systemd else f'start_cmd = "{START_COMMAND}"'
         self.inventory.write_text(f'bootstrap = "{self.bootstrap}"\nssh = {{ {service}, sudo = true }}\n')
+
+    def _start_controller(self, host):
+        config = self._files / "controller.properties"
+        config.write_text(CONTROLLER_CONFIG.format(dir=common.temp_dir()))
+        java = JAVA.replace("/mnt/jars", str(find_kafka_jars(self.programs)))
+        run("sh", "-c", f"{java} {KAFKA_FORMAT} {config}", host=host)
+        common.Process("the controller", "sh", "-c", f"exec {java} kafka.Kafka {config}", host=host)
 
     def _prepare_ssh(self):
         """Gives the operator an `ssh` that reads none of the user's own keys or settings."""
@@ -182,7 +207,7 @@ class Hosts:
             voters = ",".join(f"{peer}@node-{peer}:9093" for peer in self.nodes)
             config = "/etc/kafka/server.properties"
             machine.write(config, KAFKA_CONFIG.format(id=id, name=machine.name, voters=voters) + settings)
-            machine.shell(f"runuser -u kafka -- {JAVA} kafka.tools.StorageTool format -t Z2FtZS1kYXktY2x1c3Rlcg -c {config}")
+            machine.shell(f"runuser -u kafka -- {JAVA} {KAFKA_FORMAT} {config}")
             command = f"{JAVA} kafka.Kafka {config}"
             unit = KAFKA_UNIT.format(command=command)
 

@@ -105,6 +105,7 @@ pub(super) const STEPS: &[Step] = &[
     Step::released("self-healing-script", 30, "cargo xtask verify self-healing --bin {bin} -- --no-systemd --faults kill stop disk_full"),
     Step::released("game-day", 30, "cargo xtask verify game-day --bin {bin}"),
     Step::released("game-day-kafka", 60, "cargo xtask verify game-day --bin {bin} -- --broker kafka"),
+    Step::released("game-day-controller", 30, "cargo xtask verify game-day --bin {bin} -- --controller"),
     Step::released("attached-soak", 30, "cargo xtask verify game-day --bin {bin} -- --soak 10"),
     Step::released("verify-workflows", 30, "cargo xtask verify workflows --bin {bin}"),
     Step::released("verify-site", 30, "cargo xtask verify site --bin {bin}"),
