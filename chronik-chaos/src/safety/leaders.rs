@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_client::{Call, ClientError, requests};
+use chronik_client::{Call, ClientError, Partition, requests};
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest};
 
 use super::availability::Symptom;
@@ -25,14 +25,7 @@ pub(super) fn probe_leader(
     endpoint: &Endpoint,
     survey: &Survey,
 ) -> BTreeMap<String, Symptom> {
-    let mut led: Vec<TopicPartition<'_>> = Vec::new();
-    for (topic, partitions) in &survey.topics {
-        let own = partitions
-            .iter()
-            .filter(|partition| partition.leader == Some(id));
-        led.extend(own.map(|partition| (topic.as_str(), partition.index)));
-    }
-
+    let led = select_partitions(survey, |partition| partition.leader == Some(id));
     let mut symptoms: BTreeMap<String, Symptom> = led
         .iter()
         .map(|(topic, index)| (name_partition(topic, *index), Symptom::Unavailable))
@@ -42,6 +35,37 @@ pub(super) fn probe_leader(
         let _ = clear_served(endpoint, &led, &mut symptoms);
     }
     symptoms
+}
+
+/// Names the partitions that this broker believes it leads, although it has been replaced. A Kafka broker without its
+/// controllers never learns that, and librdkafka keeps sending to it.
+pub(super) fn list_stale_leaderships(
+    id: i32,
+    endpoint: &Endpoint,
+    survey: &Survey,
+) -> Result<Vec<String>, ClientError> {
+    let followed = select_partitions(survey, |partition| {
+        partition.leader != Some(id) && partition.replicas.contains(&id)
+    });
+    let mut connection = endpoint.connect(CALL_TIMEOUT)?;
+    let mut names = Vec::new();
+    for partitions in followed.chunks(PARTITIONS_PER_REQUEST) {
+        // A follower refuses this request.
+        names.extend(list_latest(&mut connection, partitions, CONSUMER)?.into_keys());
+    }
+    Ok(names)
+}
+
+fn select_partitions(
+    survey: &Survey,
+    matches: impl Fn(&Partition) -> bool,
+) -> Vec<TopicPartition<'_>> {
+    let mut selected = Vec::new();
+    for (topic, partitions) in &survey.topics {
+        let matching = partitions.iter().filter(|partition| matches(partition));
+        selected.extend(matching.map(|partition| (topic.as_str(), partition.index)));
+    }
+    selected
 }
 
 fn clear_served(

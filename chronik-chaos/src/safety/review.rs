@@ -93,6 +93,9 @@ impl Rules {
                 && let Some(reason) = self.inseparable.get(&node.number)
             {
                 stuck.insert(id, format!("node {id} cannot be cut off from its controllers, and stays a leader when it is isolated ({reason})"));
+            } else if cuts.with_only_clients.contains(&node.number) && !self.baseline.needs_majority
+            {
+                stuck.insert(id, format!("node {id} is isolated for {} or more, and an isolated Kafka broker keeps telling its clients that it is their leader", self.pause_max));
             } else if cuts.without_clients.contains(&node.number) {
                 stuck.insert(id, format!("node {id} stays a leader while it is cut off from its clients for {} or more", self.pause_max));
             }

@@ -32,6 +32,8 @@ pub(super) struct Forecast {
 pub(super) struct Cuts {
     /// These lose all other brokers. The cluster replaces them as leaders only if they lose their controllers too.
     pub(super) isolated: Numbers,
+    /// The isolated ones that keep their clients for longer than a partition may pause. On Kafka they do not step down.
+    pub(super) with_only_clients: Numbers,
     /// These lose only their clients, and for longer than a partition may pause. The cluster does not notice that.
     pub(super) without_clients: Numbers,
 }
@@ -41,10 +43,15 @@ impl Cuts {
         if !drops_all_packets(step) {
             return;
         }
+        let is_long = step.lasts >= Some(pause_max);
         for &victim in &victims.nodes {
+            let loses_clients = victims.has_link(victim, CLIENTS);
             if victims.isolates(victim, nodes) {
                 self.isolated.insert(victim);
-            } else if victims.has_link(victim, CLIENTS) && step.lasts >= Some(pause_max) {
+                if is_long && !loses_clients {
+                    self.with_only_clients.insert(victim);
+                }
+            } else if is_long && loses_clients {
                 self.without_clients.insert(victim);
             }
         }

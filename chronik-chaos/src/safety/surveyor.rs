@@ -9,7 +9,8 @@ use chronik_client::{ClientError, Partition};
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::{DescribeLogDirsRequest, ListPartitionReassignmentsRequest};
 
-use super::leaders::probe_leader;
+use super::availability::Symptom;
+use super::leaders::{list_stale_leaderships, probe_leader};
 use super::list_some;
 use super::survey::{Answer, Nodes, Survey};
 use crate::cluster::{Attachment, HealthSource};
@@ -100,6 +101,16 @@ impl Surveyor {
             probe_leader(*id, endpoint, survey)
         });
         survey.symptoms = symptoms.into_iter().flatten().collect();
+
+        for id in scope.excused.union(&scope.recovering) {
+            if !self.is_chronik && survey.answers[id] == Answer::Up {
+                for name in
+                    list_stale_leaderships(*id, &self.endpoints[id], survey).unwrap_or_default()
+                {
+                    survey.symptoms.insert(name, Symptom::Unavailable);
+                }
+            }
+        }
     }
 
     /// Connecting includes a request for the cluster id.

@@ -10,7 +10,7 @@ from common import check, run, step
 from hosts import Hosts
 
 IDS = (0, 1, 7)
-USAGE, REFUSED, INCONCLUSIVE = 2, 3, 4
+LIVENESS, USAGE, REFUSED, INCONCLUSIVE = 1, 2, 3, 4
 # The seconds for which the built-in game day lets a partition pause.
 PAUSE_MAX = 45
 
@@ -29,7 +29,8 @@ OUTAGE = """step = [
   { at = "2s", fault = "kill", target = "n7", for = "3s" },
 ]"""
 LONG_KILL = 'step = [{ at = "1s", fault = "kill", target = "n1", for = "10m" }]'
-LONG_ISOLATION = 'step = [{ at = "1s", fault = "partition", target = "isolate(n1)", for = "55s" }]'
+ISOLATION = 'step = [{ at = "1s", fault = "partition", target = "isolate(n1)" }]'
+HEAVY_LOSS = 'step = [{ at = "1s", fault = "loss", target = "isolate(leader(0))", with = { percent = 99.99 } }]'
 # It ends before Kafka would drop a follower from the ISR.
 HARMLESS = 'step = [{ id = "harmless", at = "1s", fault = "storm", target = "n7", for = "25s", with = { count = 1 } }]'
 NO_PEERS = """table inet peers {
@@ -142,15 +143,18 @@ def check_way_back(hosts):
 
 def check_isolation(hosts):
     step("an isolation that cannot include the controller needs --allow-outage")
-    scenario = write_scenario(hosts, "isolation", LONG_ISOLATION, f"{PAUSE_MAX}s")
+    scenario = write_scenario(hosts, "isolation", ISOLATION, f"{PAUSE_MAX}s")
     hosts.nodes[1].shell("grep -v controller /mnt/hosts > /etc/hosts")
     chaos(hosts, REFUSED, "node 1 cannot be cut off from its controllers", "run", scenario, "--yes")
     chaos(hosts, 0, "WILL STOP", "run", scenario, "--dry-run", "--allow-outage")
     hosts.nodes[1].shell("cp /mnt/hosts /etc/hosts")
 
+    step("so does a long one, because librdkafka stays with a fenced broker that still answers")
+    chaos(hosts, REFUSED, "keeps telling its clients", "run", scenario, "--duration=1m", "--yes")
+
     step("the controller fences an isolated broker, and no other")
     with application(hosts):
-        tool = hosts.start_chaos("run", scenario, "--duration=1m", "--yes", "--target=staging.toml", "--upload")
+        tool = hosts.start_chaos("run", scenario, "--duration=25s", "--yes", "--target=staging.toml", "--upload")
 
         def is_fenced():
             tool.check_running()
@@ -174,6 +178,13 @@ def check_watch(hosts):
     check(re.search("aborting and healing: .*partition orders/", tool.log.read_text()), "the abort does not name the user's topic")
 
 
+def check_stale_leader(hosts):
+    step("a replaced leader that still takes requests ends the fault")
+    # The plan expects no outage from packet loss. Kafka replaces the leader after nine seconds, well within the limit.
+    scenario = write_scenario(hosts, "stale-leader", HEAVY_LOSS, "20s")
+    chaos(hosts, LIVENESS, "unavailable for more than 20s", "run", scenario, "--duration=1m", "--yes")
+
+
 def await_verdict(tool, verdict):
     common.wait_for("the end of the run", lambda: tool.popen.poll() is not None, timeout=900)
     print(tool.log.read_text(), flush=True)
@@ -183,6 +194,7 @@ def await_verdict(tool, verdict):
 def check_dedicated_controller(hosts):
     check_isolation(hosts)
     check_watch(hosts)
+    check_stale_leader(hosts)
     step("the game day of the guide, beside an application")
     with application(hosts):
         chaos(hosts, 0, f"is unavailable for {PAUSE_MAX}s", "run", "game-day", "--yes", "--seed=7")
