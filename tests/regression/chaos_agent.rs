@@ -229,6 +229,7 @@ fn heal_uses_a_corrected_start_cmd() {
     let mut heal = Command::new(chaos())
         .args(["heal", "--target"])
         .arg(&deployment.inventory)
+        .stdout(Stdio::null())
         .spawn()
         .unwrap();
     deployment.start_on_request();
@@ -254,6 +255,7 @@ fn heal_removes_the_topic_of_a_dead_run_whose_agent_is_still_there() {
             "--allow-outage",
         ])
         .current_dir(dir.path())
+        .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     deployment.start_on_request();
@@ -268,7 +270,8 @@ fn heal_removes_the_topic_of_a_dead_run_whose_agent_is_still_there() {
         .output();
     let metadata = deployment.cluster.metadata(1, None);
     tool.kill().unwrap();
-    tool.wait().unwrap();
+    // The pipe stays open until the janitor has ended too.
+    tool.wait_with_output().unwrap();
 
     let healed = healed.unwrap();
     assert!(healed.status.success(), "{healed:?}");

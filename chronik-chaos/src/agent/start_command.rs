@@ -5,13 +5,14 @@
 
 use std::fs::File;
 use std::io::Read;
+use std::iter::Peekable;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::host::run;
 
 /// These programs run the command that follows their own options.
-const WRAPPERS: [&str; 14] = [
+const WRAPPERS: [&str; 15] = [
     "bash",
     "env",
     "exec",
@@ -26,6 +27,7 @@ const WRAPPERS: [&str; 14] = [
     "sudo",
     "systemd-cat",
     "taskset",
+    "timeout",
 ];
 /// The options of wrappers that take the next word as their value, and those that take none.
 const OPTIONS_WITH_VALUE: [&str; 9] = [
@@ -56,6 +58,8 @@ const SHEBANG_BYTES_MAX: u64 = 256;
 /// What is known about the shell at some point of the command.
 #[derive(Clone)]
 struct Shell {
+    /// It decides which commands are built in.
+    program: &'static str,
     dir: Option<PathBuf>,
     /// `PATH` is still that of the agent.
     has_own_path: bool,
@@ -75,10 +79,29 @@ pub(super) fn check(start_cmd: &str) -> Result<(), String> {
     run("sh", &["-n", "-c", start_cmd])?;
 
     let mut shell = Shell {
+        program: "sh",
         dir: Some(PathBuf::new()),
         has_own_path: true,
     };
-    shell.check_script(start_cmd)
+    shell.check_commands(split_commands(start_cmd, |name| {
+        read_variable(name, start_cmd)
+    }))
+}
+
+/// Returns the value that the script will see, unless the script may change it or the shell would split it.
+fn read_variable(name: &str, script: &str) -> Option<String> {
+    let mut words = script.split([' ', '\t', '\n', ';', '&']);
+    let may_change = words.any(|word| matches!(word, "." | "source" | "read"))
+        || script.contains(&format!("{name}="))
+        || name.ends_with("PWD");
+    if may_change {
+        return None;
+    }
+    let value = run("sh", &["-c", &format!(r#"printf %s "${name}""#)]).ok()?;
+    if value.contains([' ', '\t', '\n', '*', '?', '[']) {
+        return None;
+    }
+    Some(value)
 }
 
 pub(super) fn check_executable(path: &Path) -> Result<(), String> {
@@ -113,9 +136,14 @@ pub(super) fn check_exists(path: &Path) -> Result<(), String> {
 }
 
 impl Shell {
+    /// The variables of an inner shell are unknown, because its wrapper may have changed them.
     fn check_script(&mut self, script: &str) -> Result<(), String> {
+        self.check_commands(split_commands(script, |_| None))
+    }
+
+    fn check_commands(&mut self, commands: Vec<SimpleCommand>) -> Result<(), String> {
         let mut may_create_files = false;
-        for command in split_commands(script) {
+        for command in commands {
             let words: Vec<&str> = command.words.iter().map(String::as_str).collect();
             if !may_create_files {
                 self.check_redirections(&command)?;
@@ -129,8 +157,14 @@ impl Shell {
                         check_exists(dir)?;
                     }
                 }
-                ["." | "source", ..] => {
+                ["." | "source", file, ..] => {
                     self.check_program(words[0])?;
+                    if !may_create_files
+                        && file.contains('/')
+                        && let Some(path) = self.locate(file)
+                    {
+                        check_exists(&path)?;
+                    }
                     self.forget_environment();
                 }
                 _ => {
@@ -177,15 +211,21 @@ impl Shell {
             run("systemctl", &["cat", "--", unit])?;
         }
 
-        // The broker's config file is the last argument of Kafka's start script, and of `chronik-server --config`.
-        if !ELSEWHERE.contains(&name)
-            && !matches!(name, "cp" | "mv" | "ln" | "rm" | "tee" | "install")
-            && let Some(last) = arguments.last()
-            && (last.ends_with(".properties") || last.ends_with(".toml"))
-            && last.starts_with('/')
-            && let Some(config) = self.locate(last)
-        {
-            check_exists(&config)?;
+        // Any other script may change its directory before it reads a relative path.
+        let is_broker = name == "chronik-server" || name.starts_with("kafka-server-start");
+        let has_local_config = !ELSEWHERE.contains(&name)
+            && !matches!(name, "cp" | "mv" | "ln" | "rm" | "tee" | "install");
+        for argument in arguments {
+            let file = argument.trim_start_matches("--config=");
+            let is_config =
+                (file.ends_with(".properties") || file.ends_with(".toml")) && !file.contains('=');
+            if has_local_config
+                && is_config
+                && (is_broker || file.starts_with('/'))
+                && let Some(config) = self.locate(file)
+            {
+                check_exists(&config)?;
+            }
         }
         Ok(())
     }
@@ -195,11 +235,18 @@ impl Shell {
         let changes_user = matches!(name, "su" | "runuser" | "sudo");
         let mut expects_user = matches!(name, "su" | "runuser");
         let takes_script = is_shell || expects_user;
-        self.has_own_path &= !matches!(name, "su" | "sudo" | "bash");
+        self.has_own_path &= !matches!(name, "su" | "sudo");
+        if name == "bash" {
+            self.program = "bash";
+        }
 
         loop {
             arguments = match arguments {
-                ["-c" | "-ec", script, ..] if takes_script => return self.check_script(script),
+                ["-c" | "-ec", script, ..] if takes_script => {
+                    // The shell of another user is unknown.
+                    self.has_own_path &= is_shell;
+                    return self.check_script(script);
+                }
                 ["-lc", script, ..] if takes_script => {
                     self.forget_environment();
                     return self.check_script(script);
@@ -208,7 +255,14 @@ impl Shell {
                     self.forget_environment();
                     rest
                 }
-                ["-u" | "--user", user, rest @ ..] if changes_user => {
+                [
+                    option @ ("-u" | "--user" | "-iu" | "-Hu" | "-Eu"),
+                    user,
+                    rest @ ..,
+                ] if changes_user => {
+                    if *option == "-iu" {
+                        self.forget_environment();
+                    }
                     check_user(user)?;
                     expects_user = false;
                     rest
@@ -223,6 +277,9 @@ impl Shell {
                     rest
                 }
                 [] => return Ok(()),
+                [_, rest @ ..] if name == "timeout" && !arguments[0].starts_with('-') => {
+                    return self.check_command(rest);
+                }
                 [unknown, ..]
                     if unknown
                         .starts_with(|letter: char| letter == '-' || letter.is_ascii_digit()) =>
@@ -253,7 +310,7 @@ impl Shell {
                 check_executable(&path)?;
             }
         } else if self.has_own_path && !program.contains(EXPANSION) {
-            run("sh", &["-c", r#"command -v -- "$0""#, program])
+            run(self.program, &["-c", r#"command -v -- "$0""#, program])
                 .map_err(|_| format!("`{program}` is not in the agent's PATH"))?;
         }
         Ok(())
@@ -283,9 +340,9 @@ fn check_user(user: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Splits a script into commands and words. It ends at the first subshell, substitution or here-document, and before a
+/// Splits a script into commands and words. It ends after a subshell, at a substitution or here-document, and before a
 /// command that is allowed to fail.
-fn split_commands(script: &str) -> Vec<SimpleCommand> {
+fn split_commands(script: &str, expand: impl Fn(&str) -> Option<String>) -> Vec<SimpleCommand> {
     let mut commands = Vec::new();
     let mut command = SimpleCommand::default();
     let mut word = String::new();
@@ -300,10 +357,18 @@ fn split_commands(script: &str) -> Vec<SimpleCommand> {
             '\\' => word.extend(letters.next().filter(|escaped| *escaped != '\n')),
             '`' => break,
             '$' if letters.peek() == Some(&'(') => break,
-            '$' => word.push(EXPANSION),
+            '$' => {
+                let value = take_variable_name(&mut letters).and_then(|name| expand(&name));
+                word += &value.unwrap_or_else(|| EXPANSION.to_string());
+            }
             _ if quote.is_some() => word.push(letter),
             '\'' | '"' => quote = Some(letter),
+            '~' if word.is_empty() && letters.peek() == Some(&'/') => {
+                word = expand("HOME").unwrap_or_else(|| EXPANSION.to_string());
+            }
             '*' | '?' | '[' | '~' | '{' | '}' => word.push(EXPANSION),
+            // A subshell at the start of a command is followed to its end.
+            '(' if word.is_empty() && command.words.is_empty() => {}
             '(' | ')' => break,
             '#' if word.is_empty() => while letters.next_if(|next| *next != '\n').is_some() {},
             '|' if letters.peek() == Some(&'|') => return commands,
@@ -336,6 +401,21 @@ fn split_commands(script: &str) -> Vec<SimpleCommand> {
     commands
 }
 
+/// Reads `NAME` or `{NAME}`. Returns `None` for any other expansion.
+fn take_variable_name(letters: &mut Peekable<impl Iterator<Item = char>>) -> Option<String> {
+    let has_braces = letters.next_if_eq(&'{').is_some();
+    let mut name = String::new();
+    while let Some(letter) =
+        letters.next_if(|letter| letter.is_ascii_alphanumeric() || *letter == '_')
+    {
+        name.push(letter);
+    }
+    if name.is_empty() || (has_braces && letters.next_if_eq(&'}').is_none()) {
+        return None;
+    }
+    Some(name)
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -351,6 +431,8 @@ mod tests {
             ("start", "#!/bin/sh\ntouch $0.ran\n", 0o755),
             ("runuser", "", 0o755),
             ("docker", "", 0o755),
+            ("sudo", "", 0o755),
+            ("chronik-server", "", 0o755),
             ("windows", "#!/bin/sh\r\n", 0o755),
             ("server.properties", "", 0o644),
         ] {
@@ -373,11 +455,21 @@ mod tests {
             ("@/runuser -u root -- nice -n 5 @/start # or; typo", ""),
             ("@/runuser - root -c 'bin/start'", ""),
             ("export PATH=@:$PATH; start", ""),
-            ("${KAFKA_HOME}/bin/start $(@/start)", ""),
+            ("DIR=@; ${DIR}/start $(@/start)", ""),
+            ("${UNSET:-@}/start $UNSET", ""),
+            ("bash -c 'source @/server.properties; $DIR/start'", ""),
+            ("cd @; ./chronik-server --config=server.properties", ""),
             ("@/typo || @/start", ""),
             ("if true; then @/start; else @/typo; fi", ""),
             ("@/docker exec kafka /typo /typo.properties", ""),
             (" ", "empty"),
+            ("(timeout 60 @/typo &)", "typo does not exist"),
+            ("$UNSET/bin/typo", "/bin/typo does not exist"),
+            ("~/bin/typo", "/bin/typo does not exist"),
+            ("cd @; ./chronik-server --config typo.toml -v", "typo.toml"),
+            (". @/typo && start", "typo does not exist"),
+            ("bash -c no-such-program", "PATH"),
+            ("@/sudo -iu root @/typo", "typo does not exist"),
             ("@/start 'open", "sh"),
             ("@/typo", "typo does not exist"),
             ("no-such-program --daemon", "PATH"),
@@ -411,7 +503,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_quoted_word_stays_whole_before_any_text(word in "[^']+", rest in "[ -~]*") {
-            let commands = split_commands(&format!("start '{word}'; {rest}"));
+            let commands = split_commands(&format!("start '{word}'; {rest}"), |_| None);
             prop_assert_eq!(&commands[0].words, &vec!["start".to_owned(), word]);
         }
     }

@@ -313,6 +313,9 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
     {
         output::line(format!("  checked against {}", name_contract(contract)));
     }
+    if let Some(observed) = &verdict.all_topics {
+        output::line(format!("  all topics: {observed}"));
+    }
     if !verdict.checks.is_empty() {
         output::line(format!(
             "  checks: {} held, {} violated, {} with warnings, {} not checked in this run; the report lists them",

@@ -21,7 +21,6 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Ends the text of an error that no retry will cure.
 pub(crate) const NEEDS_ACLS: &str = "docs/game-day.md lists the ACLs that a run needs";
 const TOPIC_RESOURCE: i8 = 2;
-const BROKER_RESOURCE: i8 = 4;
 const TOPICS_PER_REQUEST: usize = 1_000;
 const DELETE_BY_ID_VERSION: i16 = 6;
 
@@ -112,30 +111,6 @@ impl AdminClient {
             }
         }
         addresses
-    }
-
-    /// Returns a config of the connected broker, whose id this must be. The text is empty if the config is not set.
-    pub(crate) fn read_broker_config(&mut self, id: i32, key: &str) -> Result<String, String> {
-        let resource = DescribeConfigsResource::default()
-            .with_resource_type(BROKER_RESOURCE)
-            .with_resource_name(text(&id.to_string()))
-            .with_configuration_keys(Some(vec![text(key)]));
-        let response =
-            self.send(&DescribeConfigsRequest::default().with_resources(vec![resource]))?;
-        let result = response
-            .results
-            .first()
-            .ok_or("the response lacks the broker")?;
-        check_code(result.error_code).map_err(|error| format!("cannot read {key}: {error}"))?;
-
-        let entry = result
-            .configs
-            .iter()
-            .find(|entry| entry.name.as_str() == key);
-        Ok(entry
-            .and_then(|entry| entry.value.as_deref())
-            .unwrap_or_default()
-            .to_owned())
     }
 
     /// The hosts of all brokers including the fenced ones, which Kafka tells from version 4.0 on.

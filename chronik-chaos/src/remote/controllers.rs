@@ -6,9 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use crate::agent::protocol::Resolved;
-use crate::kafka::{AdminClient, Endpoint};
+use chronik_client::text;
+use kafka_protocol::messages::DescribeConfigsRequest;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 
+use crate::agent::protocol::Resolved;
+use crate::kafka::{AdminClient, Endpoint, check_code};
+
+const BROKER_RESOURCE: i8 = 4;
 const ZOOKEEPER_PORT: u16 = 2181;
 
 /// The servers that decide whether one broker is alive.
@@ -46,16 +51,18 @@ impl Controllers {
         let mut client = AdminClient::connect(endpoint)?;
         if voters.is_empty() {
             return Ok(Controllers {
-                addresses: parse_zookeeper_connect(
-                    &client.read_broker_config(id, "zookeeper.connect")?,
-                ),
+                addresses: parse_zookeeper_connect(&read_broker_config(
+                    &mut client,
+                    id,
+                    "zookeeper.connect",
+                )?),
                 role: Role::ZooKeeperClient,
             });
         }
 
         // A dynamic quorum is not in the config, and Kafka before 3.9 does not describe the listeners of its quorum.
         let mut known = client.list_quorum_addresses();
-        if let Ok(configured) = client.read_broker_config(id, "controller.quorum.voters") {
+        if let Ok(configured) = read_broker_config(&mut client, id, "controller.quorum.voters") {
             known.extend(parse_voters(&configured));
         }
 
@@ -118,6 +125,30 @@ impl Controllers {
             peers,
         })
     }
+}
+
+/// Returns a config of the connected broker, whose id this must be. The text is empty if the config is not set.
+fn read_broker_config(client: &mut AdminClient, id: i32, key: &str) -> Result<String, String> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(BROKER_RESOURCE)
+        .with_resource_name(text(&id.to_string()))
+        .with_configuration_keys(Some(vec![text(key)]));
+    let response =
+        client.send(&DescribeConfigsRequest::default().with_resources(vec![resource]))?;
+    let result = response
+        .results
+        .first()
+        .ok_or("the response lacks the broker")?;
+    check_code(result.error_code).map_err(|error| format!("cannot read {key}: {error}"))?;
+
+    let entry = result
+        .configs
+        .iter()
+        .find(|entry| entry.name.as_str() == key);
+    Ok(entry
+        .and_then(|entry| entry.value.as_deref())
+        .unwrap_or_default()
+        .to_owned())
 }
 
 /// Reads `ID@HOST:PORT,...`.

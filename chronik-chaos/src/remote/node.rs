@@ -172,9 +172,9 @@ impl RemoteNode {
             Fault::Pause if is_pod => Some(
                 "a pause of more than a minute fails the chart's liveness probe, so the broker also restarts",
             ),
-            Fault::Kill | Fault::Stop | Fault::Restart if self.start_cmd().is_some() => {
-                Some("`start_cmd` was inspected, but cannot be tried while the broker runs")
-            }
+            Fault::Kill | Fault::Stop | Fault::Restart if self.start_cmd().is_some() => Some(
+                "NOT checked that `start_cmd` works, because it cannot be tried while the broker runs",
+            ),
             Fault::Delay => Some("only the packets that the node sends are delayed"),
             Fault::DiskFull => {
                 Some("a broker may exit when its disk is full, and is then started again")

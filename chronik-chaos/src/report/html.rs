@@ -107,6 +107,9 @@ fn add_summary(page: &mut Page, plan: &Plan, verdict: &Verdict) {
         "Checked against {}.",
         name_contract(plan.target.contract())
     ));
+    if let Some(observed) = &verdict.all_topics {
+        page.add_paragraph(&format!("All topics: {observed}."));
+    }
     if verdict.secure {
         page.add_paragraph("Secured with TLS on all ports, SCRAM and ACLs.");
     }

@@ -460,6 +460,7 @@ impl Stage {
             driver.monitor_until(|_| until.is_ended())?;
         }
 
+        let all_topics = driver.guard.as_ref().map(Guard::describe_watch);
         let abort = driver.guard.as_ref().and_then(Guard::aborted);
         if let Some(abort) = &abort
             && abort.is_too_slow
@@ -520,6 +521,7 @@ impl Stage {
             seed: plan.seed,
             injections,
             skipped_faults,
+            all_topics,
             aborted: abort.map(|abort| abort.reason),
             ids: self.world.target.ids(),
             lacks_admin_api: !clients.health.has_ports() || clients.health.refusal().is_some(),

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::list_some;
+
 /// A partition that is not served for this long before the first fault is down for reasons of its own.
 const DOWN_BEFORE_MIN: Duration = Duration::from_secs(5);
 
@@ -21,6 +23,10 @@ pub(super) struct Availability {
     /// By the name of the partition.
     pauses: BTreeMap<String, Pause>,
     has_fault_begun: bool,
+    longest_pause: Duration,
+    longest_paused: Option<String>,
+    /// The partitions that were down when the first fault began.
+    down_before: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -33,7 +39,34 @@ struct Pause {
 
 impl Availability {
     pub(super) fn note_fault(&mut self) {
+        if !self.has_fault_begun {
+            let down = self
+                .pauses
+                .iter()
+                .filter(|(_, pause)| pause.was_down_before);
+            self.down_before = down.map(|(name, _)| name.clone()).collect();
+        }
         self.has_fault_begun = true;
+    }
+
+    pub(super) fn describe(&self) -> String {
+        if !self.has_fault_begun {
+            return "not watched, because no fault was injected".to_owned();
+        }
+        let mut text = match &self.longest_paused {
+            Some(name) => format!(
+                "the longest pause was at least {:.1} s ({name})",
+                self.longest_pause.as_secs_f64()
+            ),
+            None => "no pause lasted from one check to the next".to_owned(),
+        };
+        if !self.down_before.is_empty() {
+            text += &format!(
+                "; already down before the faults: {}",
+                list_some(&self.down_before, ", ")
+            );
+        }
+        text
     }
 
     /// A partition without a symptom is served, unless the survey is incomplete: then its pause stays open.
@@ -48,7 +81,10 @@ impl Availability {
         }
 
         for (name, symptom) in symptoms {
-            let pause = self.pauses.entry(name).or_insert(Pause::starting_at(now));
+            let pause = self
+                .pauses
+                .entry(name.clone())
+                .or_insert(Pause::starting_at(now));
             if let Symptom::Uncommitted { high_watermark } = symptom {
                 if pause
                     .high_watermark
@@ -60,6 +96,11 @@ impl Availability {
             }
             pause.length = now.saturating_sub(pause.since);
             pause.was_down_before |= !self.has_fault_begun && pause.length >= DOWN_BEFORE_MIN;
+
+            if self.has_fault_begun && !pause.was_down_before && pause.length > self.longest_pause {
+                self.longest_pause = pause.length;
+                self.longest_paused = Some(name);
+            }
         }
     }
 
@@ -73,12 +114,16 @@ impl Availability {
         self.list(|pause| pause.high_watermark.is_none() || !pause.length.is_zero())
     }
 
+    /// Messages show only the first few names, so the internal topics come last.
     fn list(&self, matches: impl Fn(&Pause) -> bool) -> Vec<&str> {
-        self.pauses
+        let mut names: Vec<&str> = self
+            .pauses
             .iter()
             .filter(|(_, pause)| !pause.was_down_before && matches(pause))
             .map(|(name, _)| name.as_str())
-            .collect()
+            .collect();
+        names.sort_by_key(|name| name.contains(" __"));
+        names
     }
 }
 

@@ -150,6 +150,11 @@ impl Guard {
         lock(&self.watchdog).is_recovering()
     }
 
+    /// Says what was seen of all topics, and what was not watched.
+    pub(crate) fn describe_watch(&self) -> String {
+        lock(&self.watchdog).describe_watch()
+    }
+
     pub(crate) fn lost_nodes(&self) -> Nodes {
         lock(&self.watchdog).lost_nodes()
     }

@@ -2,6 +2,8 @@
 //! only request is ListOffsets: it changes nothing, returns no record, and needs only the right to describe the topic.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::time::Instant;
 
 use chronik_client::{Call, ClientError, Partition, requests};
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest};
@@ -20,40 +22,29 @@ const DEBUGGING_REPLICA: BrokerId = BrokerId(-2);
 type TopicPartition<'a> = (&'a str, i32);
 
 /// Returns the symptoms of the partitions that this broker leads, by their names.
+///
+/// With `may_be_stale`, a partition is also unavailable if the broker has been replaced as its leader and does not know it.
+/// A Kafka broker without its controllers never learns that, and librdkafka keeps sending to it.
 pub(super) fn probe_leader(
     id: i32,
     endpoint: &Endpoint,
     survey: &Survey,
+    may_be_stale: bool,
 ) -> BTreeMap<String, Symptom> {
     let led = select_partitions(survey, |partition| partition.leader == Some(id));
+    let followed = select_partitions(survey, |partition| {
+        may_be_stale && partition.leader != Some(id) && partition.replicas.contains(&id)
+    });
+
     let mut symptoms: BTreeMap<String, Symptom> = led
         .iter()
         .map(|(topic, index)| (name_partition(topic, *index), Symptom::Unavailable))
         .collect();
-    if !led.is_empty() {
+    if !led.is_empty() || !followed.is_empty() {
         // The partitions that the leader has not answered for stay unavailable.
-        let _ = clear_served(endpoint, &led, &mut symptoms);
+        let _ = update_symptoms(endpoint, &led, &followed, &mut symptoms);
     }
     symptoms
-}
-
-/// Names the partitions that this broker believes it leads, although it has been replaced. A Kafka broker without its
-/// controllers never learns that, and librdkafka keeps sending to it.
-pub(super) fn list_stale_leaderships(
-    id: i32,
-    endpoint: &Endpoint,
-    survey: &Survey,
-) -> Result<Vec<String>, ClientError> {
-    let followed = select_partitions(survey, |partition| {
-        partition.leader != Some(id) && partition.replicas.contains(&id)
-    });
-    let mut connection = endpoint.connect(CALL_TIMEOUT)?;
-    let mut names = Vec::new();
-    for partitions in followed.chunks(PARTITIONS_PER_REQUEST) {
-        // A follower refuses this request.
-        names.extend(list_latest(&mut connection, partitions, CONSUMER)?.into_keys());
-    }
-    Ok(names)
 }
 
 fn select_partitions(
@@ -68,20 +59,32 @@ fn select_partitions(
     selected
 }
 
-fn clear_served(
+/// The login and the first requests share one deadline, so that a slow broker neither passes nor holds up the watch.
+fn update_symptoms(
     endpoint: &Endpoint,
     led: &[TopicPartition<'_>],
+    followed: &[TopicPartition<'_>],
     symptoms: &mut BTreeMap<String, Symptom>,
 ) -> Result<(), ClientError> {
-    let mut connection = endpoint.connect(CALL_TIMEOUT)?;
+    let mut deadline = Instant::now() + CALL_TIMEOUT;
+    let mut connection = endpoint.connect(CALL_TIMEOUT / 2)?;
     for partitions in led.chunks(PARTITIONS_PER_REQUEST) {
-        let log_ends = list_latest(&mut connection, partitions, DEBUGGING_REPLICA)?;
-        for (name, high_watermark) in list_latest(&mut connection, partitions, CONSUMER)? {
+        let log_ends = list_latest(&mut connection, partitions, DEBUGGING_REPLICA, deadline)?;
+        for (name, high_watermark) in list_latest(&mut connection, partitions, CONSUMER, deadline)?
+        {
             if log_ends.get(&name).is_some_and(|end| *end > high_watermark) {
                 symptoms.insert(name, Symptom::Uncommitted { high_watermark });
             } else {
                 symptoms.remove(&name);
             }
+        }
+        deadline = Instant::now() + CALL_TIMEOUT;
+    }
+
+    for partitions in followed.chunks(PARTITIONS_PER_REQUEST) {
+        // A follower refuses this request.
+        for name in list_latest(&mut connection, partitions, CONSUMER, deadline)?.into_keys() {
+            symptoms.insert(name, Symptom::Unavailable);
         }
     }
     Ok(())
@@ -92,6 +95,7 @@ fn list_latest(
     connection: &mut Connection,
     partitions: &[TopicPartition<'_>],
     replica: BrokerId,
+    deadline: Instant,
 ) -> Result<BTreeMap<String, i64>, ClientError> {
     let mut request = ListOffsetsRequest::default().with_replica_id(replica);
     for of_topic in partitions.chunk_by(|(left, _), (right, _)| left == right) {
@@ -102,8 +106,11 @@ fn list_latest(
             .extend(requests::list_offsets(topic, indexes, LATEST).topics);
     }
 
+    let Some(timeout) = deadline.checked_duration_since(Instant::now()) else {
+        return Err(ClientError::NotSent(ErrorKind::TimedOut.into()));
+    };
     let mut offsets = BTreeMap::new();
-    for topic in connection.call(VERSION, &request, CALL_TIMEOUT)?.topics {
+    for topic in connection.call(VERSION, &request, timeout)?.topics {
         for partition in &topic.partitions {
             if partition.error_code == error_code::NONE {
                 offsets.insert(

@@ -232,6 +232,14 @@ pub(crate) fn review(
         caveats.insert(reason);
     }
 
+    // Shorter cuts need no consent to an outage, but their effect is known beforehand too.
+    let cuts = steps::forecast(&rules.steps, &cluster, &rules.spared, Span::default()).cuts;
+    if !cuts.without_clients.is_empty()
+        || (!attachment.is_chronik && !cuts.with_only_clients.is_empty())
+    {
+        caveats.insert("your writes to the partitions that a cut-off broker leads can stop for the whole fault".to_owned());
+    }
+
     let summary = summary::describe_plan(plan, attachment, &rules, &caveats);
     Ok(Admission {
         target,

@@ -14,6 +14,9 @@ const REDRAWS: u32 = 64;
 /// The number of random placements of leaders and coordinators that a forecast tries, for each node of the cluster.
 const DRAWS_PER_NODE: u32 = 40;
 
+/// From this loss on, TCP backs off until an established connection stalls, although a new one may get through.
+const HEAVY_LOSS_PERCENT: f64 = 20.0;
+
 /// Node numbers.
 type Numbers = BTreeSet<u32>;
 
@@ -27,7 +30,7 @@ pub(super) struct Forecast {
     pub(super) cuts: Cuts,
 }
 
-/// The victims whose links drop all packets.
+/// The victims whose links drop all packets, or too many for a client.
 #[derive(Debug, Default)]
 pub(super) struct Cuts {
     /// These lose all other brokers. The cluster replaces them as leaders only if they lose their controllers too.
@@ -40,13 +43,15 @@ pub(super) struct Cuts {
 
 impl Cuts {
     pub(super) fn add(&mut self, step: &Planned, victims: &Victims, nodes: u32, pause_max: Span) {
-        if !drops_all_packets(step) {
+        let is_heavy_loss =
+            step.fault == Fault::Loss && step.with.percent >= Some(HEAVY_LOSS_PERCENT);
+        if !drops_all_packets(step) && !is_heavy_loss {
             return;
         }
         let is_long = step.lasts >= Some(pause_max);
         for &victim in &victims.nodes {
             let loses_clients = victims.has_link(victim, CLIENTS);
-            if victims.isolates(victim, nodes) {
+            if drops_all_packets(step) && victims.isolates(victim, nodes) {
                 self.isolated.insert(victim);
                 if is_long && !loses_clients {
                     self.with_only_clients.insert(victim);
@@ -303,6 +308,8 @@ mod tests {
             ("'partition', target = 'clients(n1)'", 0, 1),
             ("'partition', target = 'clients(n1)', for = '5s'", 0, 0),
             ("'loss', target = 'isolate(n1)'", 0, 0),
+            ("'loss', target = 'clients(n1)', with.percent = 10.0", 0, 0),
+            ("'loss', target = 'clients(n1)', with.percent = 50.0", 0, 1),
             ("'loss', target = 'isolate(n1)', with.percent = 100.0", 1, 0),
         ];
 

@@ -10,7 +10,7 @@ use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::{DescribeLogDirsRequest, ListPartitionReassignmentsRequest};
 
 use super::availability::Symptom;
-use super::leaders::{list_stale_leaderships, probe_leader};
+use super::leaders::probe_leader;
 use super::list_some;
 use super::survey::{Answer, Nodes, Survey};
 use crate::cluster::{Attachment, HealthSource};
@@ -42,7 +42,7 @@ pub(super) struct Scope {
     pub(super) is_thorough: bool,
     /// The nodes that need not answer.
     pub(super) excused: Nodes,
-    /// The excused nodes whose responses a fault delays, so that they need the full timeout.
+    /// The excused nodes whose responses a fault delays. A ping would hold up the survey, so only their partitions are probed.
     pub(super) slowed: Nodes,
     /// Further nodes whose view of the cluster may be outdated.
     pub(super) recovering: Nodes,
@@ -98,17 +98,13 @@ impl Surveyor {
             survey.answers[*id] == Answer::Up && (!self.is_chronik || scope.excused.contains(*id))
         });
         let symptoms = in_parallel(leaders, |(id, endpoint)| {
-            probe_leader(*id, endpoint, survey)
+            let is_touched = scope.excused.contains(id) || scope.recovering.contains(id);
+            probe_leader(*id, endpoint, survey, is_touched && !self.is_chronik)
         });
-        survey.symptoms = symptoms.into_iter().flatten().collect();
-
-        for id in scope.excused.union(&scope.recovering) {
-            if !self.is_chronik && survey.answers[id] == Answer::Up {
-                for name in
-                    list_stale_leaderships(*id, &self.endpoints[id], survey).unwrap_or_default()
-                {
-                    survey.symptoms.insert(name, Symptom::Unavailable);
-                }
+        for (name, symptom) in symptoms.into_iter().flatten() {
+            // The progress of a new leader must not hide a stale one.
+            if symptom == Symptom::Unavailable || !survey.symptoms.contains_key(&name) {
+                survey.symptoms.insert(name, symptom);
             }
         }
     }
@@ -118,8 +114,11 @@ impl Surveyor {
         let Some(endpoint) = self.endpoints.get(&id) else {
             return Answer::Down;
         };
+        if scope.slowed.contains(&id) {
+            return Answer::Up;
+        }
         let is_excused = scope.excused.contains(&id);
-        let timeout = if is_excused && !scope.slowed.contains(&id) {
+        let timeout = if is_excused {
             VICTIM_TIMEOUT
         } else {
             CALL_TIMEOUT

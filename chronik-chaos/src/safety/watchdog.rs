@@ -238,6 +238,17 @@ impl Watchdog {
         &self.failed | &self.recovering
     }
 
+    pub(super) fn describe_watch(&self) -> String {
+        let observed = self.availability.describe();
+        if self.permitted.is_empty() {
+            return observed;
+        }
+        format!(
+            "{observed}; not watched during the allowed outage: {}",
+            self.permitted
+        )
+    }
+
     pub(super) fn problems(&self) -> &[String] {
         &self.problems
     }

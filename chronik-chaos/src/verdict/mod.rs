@@ -38,6 +38,9 @@ pub(crate) struct Facts {
     /// Why a run on a deployed cluster ended early.
     #[serde(default)]
     pub(crate) aborted: Option<String>,
+    /// What was seen of all topics of a deployed cluster, including the user's.
+    #[serde(default)]
+    pub(crate) all_topics: Option<String>,
     #[serde(default)]
     pub(crate) ids: NodeIds,
     #[serde(default)]
@@ -165,6 +168,9 @@ pub(crate) struct Verdict {
     /// Why a run on a deployed cluster ended early.
     #[serde(default)]
     pub(crate) aborted: Option<String>,
+    /// What was seen of all topics of a deployed cluster, including the user's.
+    #[serde(default)]
+    pub(crate) all_topics: Option<String>,
     #[serde(default)]
     pub(crate) contract: Option<Contract>,
 }
@@ -284,6 +290,7 @@ pub(crate) fn compute_verdict(
         injections: facts.injections.clone(),
         skipped_faults: facts.skipped_faults,
         aborted: facts.aborted.clone(),
+        all_topics: facts.all_topics.clone(),
         contract: Some(contract),
     };
 

@@ -197,7 +197,7 @@ def check_dedicated_controller(hosts):
     check_stale_leader(hosts)
     step("the game day of the guide, beside an application")
     with application(hosts):
-        chaos(hosts, 0, f"is unavailable for {PAUSE_MAX}s", "run", "game-day", "--yes", "--seed=7")
+        chaos(hosts, 0, "all topics: the longest pause was", "run", "game-day", "--yes", "--seed=7")
 
 
 def check_soak(hosts, minutes):
