@@ -124,6 +124,10 @@ impl<'a> Driver<'a> {
             sleep(TICK);
         }
 
+        if self.is_aborted() {
+            // A survey may have decided this since the last poll. The reason is reported before the heal.
+            self.check_exits()?;
+        }
         Ok(())
     }
 

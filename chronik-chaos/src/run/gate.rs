@@ -18,6 +18,7 @@ impl Driver<'_> {
         if !self.guard.as_mut()?.request_gate() {
             return None;
         }
+        self.guard.as_mut()?.report_health(self.screen);
 
         let step = self.planned[index].clone();
         let mut cluster = self.cluster_for(&step);

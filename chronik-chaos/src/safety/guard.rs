@@ -188,7 +188,7 @@ impl Guard {
         }
     }
 
-    fn report_health(&mut self, screen: &Screen) {
+    pub(crate) fn report_health(&mut self, screen: &Screen) {
         if !self.is_recovery_reported && self.lost_nodes().is_empty() {
             self.is_recovery_reported = true;
             screen.log("the healed nodes are in sync again");
