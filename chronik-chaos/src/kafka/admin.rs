@@ -99,6 +99,20 @@ impl AdminClient {
             .collect()
     }
 
+    /// `HOST:PORT` of the quorum's voters, which Kafka tells from version 3.9 on.
+    pub(crate) fn list_quorum_addresses(&mut self) -> BTreeMap<i32, String> {
+        let mut addresses = BTreeMap::new();
+        for node in self.send(&quorum_request()).unwrap_or_default().nodes {
+            if let Some(listener) = node.listeners.first() {
+                addresses.insert(
+                    node.node_id.0,
+                    format!("{}:{}", listener.host.as_str(), listener.port),
+                );
+            }
+        }
+        addresses
+    }
+
     /// The hosts of all brokers including the fenced ones, which Kafka tells from version 4.0 on.
     pub(crate) fn list_registered_hosts(&mut self) -> BTreeMap<i32, String> {
         let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
