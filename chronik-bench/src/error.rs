@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chronik_client::ClientError;
+use chronik_client::{BrokerError, ClientError};
 use chronik_context::ErrorKind;
 use chronik_local::LocalError;
 use chronik_security::tls::TlsError;
@@ -37,12 +37,8 @@ pub(crate) enum BenchError {
         timeout: Duration,
         reason: String,
     },
-    #[error("a request to the broker at {address} failed")]
-    Broker {
-        address: String,
-        #[source]
-        source: Box<ClientError>,
-    },
+    #[error(transparent)]
+    Broker(BrokerError),
     #[error(
         "the broker at {address} belongs to cluster {found}, not to cluster {expected}; check the addresses that the \
          brokers advertise"
@@ -112,6 +108,32 @@ impl From<LocalError> for BenchError {
     }
 }
 
+impl From<BrokerError> for BenchError {
+    fn from(error: BrokerError) -> Self {
+        match error {
+            BrokerError::Rejected { action, code } => Self::Rejected {
+                action,
+                code: code.to_string(),
+            },
+            BrokerError::Request { address, cause } => match *cause {
+                ClientError::WrongCluster {
+                    expected, found, ..
+                } => Self::WrongCluster {
+                    address,
+                    expected,
+                    found,
+                },
+                cause @ ClientError::Unsupported(_) => Self::Rejected {
+                    action: format!("a request to {address}"),
+                    code: cause.to_string(),
+                },
+                cause => Self::Broker(BrokerError::request(&address, cause)),
+            },
+            other => Self::Broker(other),
+        }
+    }
+}
+
 impl BenchError {
     pub(crate) fn file(
         action: &'static str,
@@ -133,10 +155,7 @@ impl BenchError {
     }
 
     pub(crate) fn broker(address: &str) -> impl FnOnce(ClientError) -> Self {
-        move |source| Self::Broker {
-            address: address.to_owned(),
-            source: Box::new(source),
-        }
+        move |cause| BrokerError::request(address, cause).into()
     }
 
     pub(crate) fn agent(address: &str) -> impl FnOnce(io::Error) -> Self {

@@ -21,6 +21,7 @@ mod bench;
 mod budgets;
 mod chaos;
 mod chaos_agent;
+mod cleaner;
 mod clients;
 mod cluster;
 mod cold_files;

@@ -2,9 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_client::{
-    BrokerVersions, ClientError, Connection, Metadata, Versioned, first_entry, metadata_request,
-};
+use chronik_client::{ClientError, Metadata, Versioned, first_entry, metadata_request};
 use kafka_protocol::ResponseError;
 
 use super::probe::Attempt;
@@ -21,16 +19,6 @@ pub(super) enum ProbeError {
     Client(#[from] ClientError),
     #[error("the node responded with {0}")]
     Rejected(ResponseError),
-    #[error("{address} belongs to cluster {found}, not to {expected}")]
-    WrongCluster {
-        address: String,
-        found: String,
-        expected: String,
-    },
-    #[error("the node has not joined a cluster")]
-    NoCluster,
-    #[error("the node offers no usable version of API {0}; the canary needs Kafka 2.8 or later")]
-    Unsupported(i16),
     #[error("the other nodes do not list it in Metadata")]
     NotListed,
     #[error("none of its replicas of the canary's topic is in sync")]
@@ -51,14 +39,8 @@ pub(super) enum ProbeError {
 
 pub(super) struct Link<'a> {
     shared: &'a Shared,
-    open: Option<OpenConnection>,
+    open: Option<chronik_client::Link<&'a Shared>>,
     refusal: Option<Refusal>,
-}
-
-struct OpenConnection {
-    address: String,
-    connection: Connection,
-    versions: BrokerVersions,
 }
 
 struct Refusal {
@@ -90,13 +72,11 @@ impl<'a> Link<'a> {
         attempt: Attempt,
     ) -> Result<R::Response, ProbeError> {
         let mut open = match self.open.take() {
-            Some(open) if open.address == address => open,
+            Some(open) if open.address() == address => open,
             _ => self.connect(address, attempt)?,
         };
 
-        // The token may have been renewed since the login.
-        open.connection.replace_connector(self.shared.connector());
-        let response = open.call(request, attempt)?;
+        let response = open.send(request, attempt.remaining())?;
         self.open = Some(open);
         Ok(response)
     }
@@ -139,39 +119,11 @@ impl<'a> Link<'a> {
         })
     }
 
-    fn connect(&mut self, address: &str, attempt: Attempt) -> Result<OpenConnection, ProbeError> {
-        let mut connection = self.log_in(address, attempt)?;
-        let request = BrokerVersions::request(CLIENT_ID);
-        let response = connection.call(
-            BrokerVersions::REQUEST_VERSION,
-            &request,
-            attempt.remaining(),
-        )?;
-        let mut open = OpenConnection {
-            address: address.to_owned(),
-            connection,
-            versions: BrokerVersions::from_response(&response)?,
-        };
-
-        // Over months, an address may pass to a node of another cluster, which must not be written to.
-        let no_topics: &[&str] = &[];
-        let response = open.call(&metadata_request(Some(no_topics)), attempt)?;
-        let found = response.cluster_id.as_deref().unwrap_or_default();
-        if found.is_empty() {
-            return Err(ProbeError::NoCluster);
-        }
-        let expected = self.shared.pin_cluster_id(found);
-        if found != expected {
-            return Err(ProbeError::WrongCluster {
-                address: address.to_owned(),
-                found: found.to_owned(),
-                expected: expected.to_owned(),
-            });
-        }
-        Ok(open)
-    }
-
-    fn log_in(&mut self, address: &str, attempt: Attempt) -> Result<Connection, ClientError> {
+    fn connect(
+        &mut self,
+        address: &str,
+        attempt: Attempt,
+    ) -> Result<chronik_client::Link<&'a Shared>, ClientError> {
         if let Some(refusal) = &self.refusal
             && refusal.address == address
             && refusal.at.elapsed() < REFUSAL_PAUSE
@@ -179,31 +131,16 @@ impl<'a> Link<'a> {
             return Err(ClientError::Authentication(refusal.reason.clone()));
         }
 
-        let connector = self.shared.connector();
-        let connection = Connection::open_with(address, CLIENT_ID, attempt.remaining(), &connector);
-        if let Err(ClientError::Authentication(reason)) = &connection {
+        let mut link =
+            chronik_client::Link::new(self.shared, CLIENT_ID, address, attempt.remaining());
+        let connected = link.connect();
+        if let Err(ClientError::Authentication(reason)) = &connected {
             self.refusal = Some(Refusal {
                 address: address.to_owned(),
                 at: Instant::now(),
                 reason: reason.clone(),
             });
         }
-        connection
-    }
-}
-
-impl OpenConnection {
-    fn call<R: Versioned>(
-        &mut self,
-        request: &R,
-        attempt: Attempt,
-    ) -> Result<R::Response, ProbeError> {
-        let version = self
-            .versions
-            .choose(request)
-            .ok_or(ProbeError::Unsupported(R::KEY))?;
-        Ok(self
-            .connection
-            .call(version, request, attempt.remaining())?)
+        connected.map(|()| link)
     }
 }

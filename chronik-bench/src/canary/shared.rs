@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use chronik_client::Identity;
 use chronik_security::credentials::Connector;
 
 use super::metrics::Metrics;
@@ -53,20 +54,8 @@ impl Shared {
         &self.settings
     }
 
-    pub(super) fn connector(&self) -> Connector {
-        lock(&self.connector).clone()
-    }
-
     pub(crate) fn replace_connector(&self, connector: Connector) {
         *lock(&self.connector) = connector;
-    }
-
-    /// Returns the id of the cluster to probe. Unless a context says otherwise, that is the first one to respond.
-    pub(super) fn pin_cluster_id(&self, found: &str) -> &str {
-        match &self.settings.cluster_id {
-            Some(pinned) => pinned,
-            None => self.first_cluster_id.get_or_init(|| found.to_owned()),
-        }
     }
 
     pub(crate) fn topology(&self) -> MutexGuard<'_, Topology> {
@@ -129,6 +118,26 @@ impl Shared {
 
     pub(super) fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Relaxed)
+    }
+}
+
+impl Identity for &Shared {
+    fn connector(&self) -> Connector {
+        lock(&self.connector).clone()
+    }
+
+    fn is_pinned(&self) -> bool {
+        true
+    }
+
+    /// Unless a context says otherwise, the cluster to probe is the first one to respond.
+    fn cluster_id(&self) -> Option<&str> {
+        let pinned = self.settings.cluster_id.as_ref();
+        pinned.or(self.first_cluster_id.get()).map(String::as_str)
+    }
+
+    fn observe_cluster_id(&self, cluster_id: &str) {
+        self.first_cluster_id.get_or_init(|| cluster_id.to_owned());
     }
 }
 

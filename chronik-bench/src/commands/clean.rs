@@ -7,14 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use chronik_client::FoundTopic;
 use clap::Args;
 
 use crate::cli::ClusterArguments;
 use crate::error::BenchError;
 use crate::exit::Exit;
-use crate::safety::removal::{self, OwnGroup};
+use crate::safety::removal::{self, Cleaner};
 use crate::safety::{self, Broker, Owner};
-use crate::topic::{Cluster, Offsets, TopicLayout};
+use crate::topic::{Cluster, Offsets};
 use crate::{output, units};
 
 /// Three heartbeats.
@@ -52,8 +53,8 @@ pub(crate) struct CleanArguments {
 /// What would be deleted of one run.
 #[derive(Default)]
 struct Leftovers {
-    topics: Vec<TopicLayout>,
-    groups: Vec<OwnGroup>,
+    topics: BTreeSet<FoundTopic<Owner>>,
+    groups: BTreeSet<String>,
     /// The end offsets of the topics when they were found.
     end_offsets: Offsets,
 }
@@ -76,15 +77,16 @@ pub(crate) fn run(arguments: &CleanArguments) -> Result<Exit, BenchError> {
     let client = arguments.cluster.connect()?;
     let cluster = Cluster::connect(client.bootstrap(), &client)?;
     let brokers = safety::list_brokers(&cluster, &client)?;
+    let mut cleaner = removal::create_cleaner(&client, &brokers)?;
 
-    let mut runs = find_runs(&cluster, &brokers, arguments.kept)?;
-    watch_runs(&cluster, &mut runs, arguments.idle)?;
+    let mut runs = find_runs(&mut cleaner, arguments.kept)?;
+    watch_runs(&mut cleaner, &mut runs, arguments.idle)?;
     if runs.is_empty() {
         output::line("nothing to delete");
         return Ok(Exit::Pass);
     }
 
-    print_leftovers(&brokers, &runs);
+    print_leftovers(&cluster, &brokers, &runs)?;
     if arguments.dry_run {
         return Ok(Exit::Pass);
     }
@@ -96,59 +98,46 @@ pub(crate) fn run(arguments: &CleanArguments) -> Result<Exit, BenchError> {
     }
 
     // The user may have taken a long time to answer.
-    skip_live_runs(&cluster, &mut runs)?;
+    skip_live_runs(&mut cleaner, &mut runs)?;
     for (owner, leftovers) in &runs {
-        let names: Vec<String> = leftovers
-            .topics
-            .iter()
-            .map(|topic| topic.name.clone())
-            .collect();
-        removal::retry_after_failover(&client, |cluster| removal::delete_topics(cluster, &names))?;
+        cleaner.delete_topics::<Owner>(|topic| leftovers.topics.contains(topic))?;
         if !leftovers.groups.is_empty() {
-            removal::delete_groups(&client, *owner)?;
+            cleaner.delete_groups::<Owner>(|name| leftovers.groups.contains(name))?;
         }
         output::line(&format!("cleaned up after run {}", owner.name()));
     }
     Ok(Exit::Pass)
 }
 
-fn find_runs(
-    cluster: &Cluster,
-    brokers: &[Broker],
-    includes_kept: bool,
-) -> Result<Runs, BenchError> {
+fn find_runs(cleaner: &mut Cleaner, includes_kept: bool) -> Result<Runs, BenchError> {
     // A run creates its heartbeat topic before any group. So if we see a group now, we see that topic below.
     let mut runs = Runs::new();
-    for broker in brokers {
-        for group in removal::list_own_groups(broker)? {
-            runs.entry(group.owner).or_default().groups.push(group);
+    for group in cleaner.list_groups::<Owner>()? {
+        if let Some(owner) = Owner::from_name(&group.name) {
+            runs.entry(owner).or_default().groups.insert(group.name);
         }
     }
 
-    for name in cluster.list_topics()? {
-        let Some(owner) = Owner::from_name(&name) else {
-            continue;
-        };
-        if owner.keeps_topics() && !includes_kept && name != owner.heartbeat_topic() {
+    for topic in cleaner.list_topics::<Owner>()? {
+        let Some(owner) = topic.owner else { continue };
+        let name = &topic.name;
+        if owner.keeps_topics() && !includes_kept && *name != owner.heartbeat_topic() {
             output::line(&format!(
                 "skipping topic {name}: its run had --keep; --kept deletes it"
             ));
             continue;
         }
+        runs.entry(owner).or_default().topics.insert(topic);
+    }
 
-        let leftovers = runs.entry(owner).or_default();
-        if let Some(layout) = cluster.layout(&name)? {
-            leftovers
-                .end_offsets
-                .extend(read_end_offsets(cluster, &layout)?);
-            leftovers.topics.push(layout);
-        }
+    for leftovers in runs.values_mut() {
+        leftovers.end_offsets = cleaner.read_end_offsets(&leftovers.topics)?;
     }
     Ok(runs)
 }
 
 /// Keeps only the runs that write nothing for this long.
-fn watch_runs(cluster: &Cluster, runs: &mut Runs, idle: Duration) -> Result<(), BenchError> {
+fn watch_runs(cleaner: &mut Cleaner, runs: &mut Runs, idle: Duration) -> Result<(), BenchError> {
     if !runs.is_empty() {
         output::note(&format!(
             "watching for up to {idle:?} which runs are still alive"
@@ -158,19 +147,15 @@ fn watch_runs(cluster: &Cluster, runs: &mut Runs, idle: Duration) -> Result<(), 
     let begin = Instant::now();
     while !runs.is_empty() && begin.elapsed() < idle {
         thread::sleep(POLL_INTERVAL);
-        skip_live_runs(cluster, runs)?;
+        skip_live_runs(cleaner, runs)?;
     }
     Ok(())
 }
 
-fn skip_live_runs(cluster: &Cluster, runs: &mut Runs) -> Result<(), BenchError> {
+fn skip_live_runs(cleaner: &mut Cleaner, runs: &mut Runs) -> Result<(), BenchError> {
     let mut live = BTreeSet::new();
     for (owner, leftovers) in runs.iter() {
-        let mut end_offsets = Offsets::new();
-        for topic in &leftovers.topics {
-            end_offsets.extend(read_end_offsets(cluster, topic)?);
-        }
-        if end_offsets != leftovers.end_offsets {
+        if cleaner.read_end_offsets(&leftovers.topics)? != leftovers.end_offsets {
             output::line(&format!("skipping run {}: it is alive", owner.name()));
             live.insert(*owner);
         }
@@ -180,26 +165,22 @@ fn skip_live_runs(cluster: &Cluster, runs: &mut Runs) -> Result<(), BenchError> 
     Ok(())
 }
 
-/// Returns no offsets for a topic that its run has deleted meanwhile. A partition without a leader is an error, because
-/// a live run could not write to it either.
-fn read_end_offsets(cluster: &Cluster, topic: &TopicLayout) -> Result<Offsets, BenchError> {
-    let offsets = cluster.end_offsets(std::slice::from_ref(topic));
-    if offsets.is_err() && !cluster.list_topics()?.contains(&topic.name) {
-        return Ok(Offsets::new());
-    }
-    offsets
-}
-
-fn print_leftovers(brokers: &[Broker], runs: &Runs) {
+fn print_leftovers(cluster: &Cluster, brokers: &[Broker], runs: &Runs) -> Result<(), BenchError> {
     for (owner, leftovers) in runs {
+        let mut layouts = Vec::new();
+        for topic in &leftovers.topics {
+            layouts.extend(cluster.layout(&topic.name)?);
+        }
+
         output::line(&format!("run {} has left:", owner.name()));
-        let sizes = removal::measure_topics(brokers, &leftovers.topics);
+        let sizes = removal::measure_topics(brokers, &layouts);
         for topic in &leftovers.topics {
             let size = removal::describe_size(sizes.get(&topic.name).copied());
             output::line(&format!("  topic {} ({size})", topic.name));
         }
         for group in &leftovers.groups {
-            output::line(&format!("  group {}", group.name));
+            output::line(&format!("  group {group}"));
         }
     }
+    Ok(())
 }

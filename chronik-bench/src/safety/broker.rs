@@ -1,24 +1,22 @@
-//! Requests to one particular broker, which librdkafka cannot make: its disks, and the groups that it coordinates.
+//! The connections that librdkafka does not make, for requests to one particular broker.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::cell::RefCell;
+use std::time::Duration;
 
-use chronik_client::{BrokerVersions, Connection, Versioned, metadata_request, text, topic_name};
+use chronik_client::{
+    Brokers, Identity, Link, Versioned, check_code, metadata_request, topic_name,
+};
 use chronik_security::credentials::Connector;
-use kafka_protocol::ResponseError;
+use kafka_protocol::messages::DescribeLogDirsRequest;
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{
-    DeleteGroupsRequest, DescribeLogDirsRequest, GroupId, ListGroupsRequest,
-};
 
 use crate::client::{CLIENT_ID, ClientSettings};
 use crate::error::BenchError;
 use crate::topic::TopicLayout;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A broker of a known cluster. Each new connection checks that the address still belongs to that cluster.
 #[derive(Clone)]
@@ -29,41 +27,64 @@ pub(crate) struct Broker {
     pub(crate) client: ClientSettings,
 }
 
-pub(crate) struct BrokerConnection {
-    broker: Broker,
-    connector: Connector,
-    connection: Connection,
-    versions: BrokerVersions,
+pub(crate) struct BrokerConnection(Link<User>);
+
+/// The credentials that librdkafka uses, and the cluster that they are for.
+#[derive(Clone)]
+pub(crate) struct User {
+    client: ClientSettings,
+    connector: RefCell<Connector>,
+    cluster_id: Option<String>,
+}
+
+impl User {
+    pub(crate) fn new(
+        client: &ClientSettings,
+        cluster_id: Option<&str>,
+    ) -> Result<Self, BenchError> {
+        Ok(Self {
+            client: client.clone(),
+            connector: RefCell::new(client.connector()?),
+            cluster_id: cluster_id.map(str::to_owned),
+        })
+    }
+
+    /// Starts from the bootstrap addresses and from the brokers that are already known.
+    pub(crate) fn brokers(
+        &self,
+        client_id: &'static str,
+        known: &[Broker],
+        connect_timeout: Duration,
+    ) -> Brokers<Self> {
+        let mut addresses: Vec<String> =
+            known.iter().map(|broker| broker.address.clone()).collect();
+        for address in self.client.bootstrap().split(',').map(str::trim) {
+            // A bare host is accepted, because librdkafka accepts it.
+            let default_port = if address.contains(':') { "" } else { ":9092" };
+            addresses.push(format!("{address}{default_port}"));
+        }
+        Brokers::new(self.clone(), client_id, addresses, connect_timeout)
+    }
+}
+
+impl Identity for User {
+    fn connector(&self) -> Connector {
+        let mut connector = self.connector.borrow_mut();
+        self.client.refresh_connector(&mut connector);
+        connector.clone()
+    }
+
+    fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.as_deref()
+    }
 }
 
 impl Broker {
     pub(crate) fn connect(&self) -> Result<BrokerConnection, BenchError> {
-        let connector = self.client.connector()?;
-        let mut connection = Connection::open_with(&self.address, CLIENT_ID, TIMEOUT, &connector)
-            .map_err(BenchError::broker(&self.address))?;
-        let versions = connection
-            .call(
-                BrokerVersions::REQUEST_VERSION,
-                &BrokerVersions::request(CLIENT_ID),
-                TIMEOUT,
-            )
-            .and_then(|response| BrokerVersions::from_response(&response))
-            .map_err(BenchError::broker(&self.address))?;
-        let mut connection = BrokerConnection {
-            broker: self.clone(),
-            connector,
-            connection,
-            versions,
-        };
-
-        let no_topics: &[&str] = &[];
-        let metadata = connection.call(&metadata_request(Some(no_topics)))?;
-        require_cluster(
-            &self.address,
-            self.cluster_id.as_deref(),
-            metadata.cluster_id.as_deref(),
-        )?;
-        Ok(connection)
+        let user = User::new(&self.client, self.cluster_id.as_deref())?;
+        let mut link = Link::new(user, CLIENT_ID, &self.address, TIMEOUT);
+        link.connect().map_err(BenchError::broker(&self.address))?;
+        Ok(BrokerConnection(link))
     }
 }
 
@@ -92,50 +113,10 @@ impl BrokerConnection {
         Ok(self.call(&metadata_request(Some(names)))?.topics)
     }
 
-    pub(crate) fn list_groups(&mut self) -> Result<Vec<String>, BenchError> {
-        let deadline = Instant::now() + TIMEOUT;
-        let mut response = self.call(&ListGroupsRequest::default())?;
-        while response.error_code == ResponseError::CoordinatorLoadInProgress.code()
-            && Instant::now() < deadline
-        {
-            thread::sleep(RETRY_INTERVAL);
-            response = self.call(&ListGroupsRequest::default())?;
-        }
-
-        check_code("listing consumer groups", response.error_code)?;
-        Ok(response
-            .groups
-            .iter()
-            .map(|group| group.group_id.to_string())
-            .collect())
-    }
-
-    /// Returns `false` if the group still has members.
-    pub(crate) fn delete_group(&mut self, name: &str) -> Result<bool, BenchError> {
-        let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(name))]);
-        for result in self.call(&request)?.results {
-            match ResponseError::try_from_code(result.error_code) {
-                Some(ResponseError::NonEmptyGroup) => return Ok(false),
-                Some(ResponseError::GroupIdNotFound) => {}
-                _ => check_code(&format!("deleting group {name}"), result.error_code)?,
-            }
-        }
-        Ok(true)
-    }
-
     fn call<R: Versioned>(&mut self, request: &R) -> Result<R::Response, BenchError> {
-        let Some(version) = self.versions.choose(request) else {
-            return Err(BenchError::Rejected {
-                action: format!("a request with API key {}", R::KEY),
-                code: "the broker does not support it".to_owned(),
-            });
-        };
-
-        self.broker.client.refresh_connector(&mut self.connector);
-        self.connection.replace_connector(self.connector.clone());
-        self.connection
-            .call(version, request, TIMEOUT)
-            .map_err(BenchError::broker(&self.broker.address))
+        self.0
+            .send(request, TIMEOUT)
+            .map_err(BenchError::broker(self.0.address()))
     }
 }
 
@@ -157,14 +138,4 @@ pub(crate) fn require_cluster(
         });
     }
     Ok(())
-}
-
-fn check_code(action: &str, code: i16) -> Result<(), BenchError> {
-    match ResponseError::try_from_code(code) {
-        None => Ok(()),
-        Some(error) => Err(BenchError::Rejected {
-            action: action.to_owned(),
-            code: error.to_string(),
-        }),
-    }
 }

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_client::BrokerError;
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext};
 
+use super::broker::require_cluster;
 use super::guard::BrokerGuard;
 use super::periodic::PeriodicTask;
 use super::topic_guard::TopicGuard;
@@ -204,21 +206,50 @@ impl Footprint {
         // The topics hold the disk space, so they go first.
         if !self.temporary_topics.is_empty() {
             output::note(&format!("cleaning up after run {}", self.owner.name()));
-            removal::retry_after_failover(&self.client, |cluster| self.delete_topics(cluster))?;
+            self.delete_topics()?;
         }
         if self.may_have_groups {
-            removal::delete_groups(&self.client, self.owner)?;
+            removal::create_cleaner(&self.client, &self.brokers)?
+                .delete_groups::<Owner>(|name| self.owner.owns(name))?;
         }
         self.report_kept_topics();
         Ok(())
     }
 
-    fn delete_topics(&self, cluster: &Cluster) -> Result<(), BenchError> {
-        // Mode metadata creates topics by itself, and may have failed to delete some.
+    fn delete_topics(&self) -> Result<(), BenchError> {
+        let mut deleted = BTreeSet::new();
+        if let Ok(mut cleaner) = removal::create_cleaner(&self.client, &self.brokers) {
+            match cleaner.delete_topics::<Owner>(|topic| self.is_temporary(&topic.name)) {
+                Ok(names) => deleted = names,
+                Err(BrokerError::Unreachable(_)) => {}
+                Err(failed) => return Err(failed.into()),
+            }
+        }
+        if self.temporary_topics.is_subset(&deleted) {
+            return Ok(());
+        }
+
+        // A topic whose creation timed out may not be listed yet, and librdkafka supports more kinds of credentials and
+        // older brokers than the cleaner. So the client that has created the remaining topics deletes them.
+        let cluster = Cluster::new(self.client.bootstrap(), &self.client)?;
         let mut names = cluster.list_topics()?;
-        names.retain(|name| self.owner.owns(name) && !self.kept_topics.contains_key(name));
+        require_cluster(
+            self.client.bootstrap(),
+            self.brokers
+                .first()
+                .and_then(|broker| broker.cluster_id.as_deref()),
+            cluster.id().as_deref(),
+        )?;
+        names.retain(|name| self.is_temporary(name));
         names.extend(self.temporary_topics.iter().cloned());
-        removal::delete_topics(cluster, &Vec::from_iter(names))
+        names
+            .difference(&deleted)
+            .try_for_each(|name| cluster.delete_topic(name))
+    }
+
+    /// Includes the topics that mode metadata creates by itself, and may have failed to delete.
+    fn is_temporary(&self, topic: &str) -> bool {
+        self.owner.owns(topic) && !self.kept_topics.contains_key(topic)
     }
 
     fn report_kept_topics(&self) {

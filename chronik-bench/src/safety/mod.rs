@@ -15,7 +15,7 @@ mod topic_guard;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub(crate) use broker::Broker;
+pub(crate) use broker::{Broker, User};
 pub(crate) use consent::ask_user;
 use footprint::Footprint;
 pub(crate) use owner::Owner;

@@ -4,6 +4,7 @@
 //! of ownership: it is `chronik-bench-`, eight random hexadecimal digits, and eight more that are their checksum. A
 //! name that a person chose does not pass that check. The checksum also says whether the run had `--keep`.
 
+use chronik_client::Ownership;
 use serde::{Deserialize, Serialize};
 
 const PREFIX: &str = "chronik-bench-";
@@ -73,6 +74,27 @@ impl Owner {
         let salt: u64 = if self.keeps_topics { 2 } else { 1 };
         let input = (salt << 32) | u64::from(self.id);
         (input.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
+    }
+}
+
+impl Ownership for Owner {
+    const MARK_KEY: Option<&'static str> = None;
+
+    fn is_topic_name(name: &str) -> bool {
+        Self::from_name(name).is_some()
+    }
+
+    fn from_topic(name: &str, _mark: Option<u32>) -> Option<Self> {
+        Self::from_name(name)
+    }
+
+    fn is_group_name(name: &str) -> bool {
+        Self::from_name(name).is_some()
+    }
+
+    /// A load reads whichever topic `--topic` names.
+    fn may_commit_in(_topic: &str) -> bool {
+        true
     }
 }
 

@@ -3,26 +3,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronik_admin::{CHAOS_CLIENT_ID, FEATURE_NAME};
-use chronik_client::{BrokerVersions, Call, Versioned, metadata_request, millis, text, topic_name};
+use chronik_admin::FEATURE_NAME;
+use chronik_client::{
+    BrokerError, BrokerVersions, Versioned, metadata_request, read_topic_config, topic_name,
+};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{
-    DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeQuorumRequest,
-    MetadataResponse, describe_quorum_request, describe_quorum_response,
+    DescribeClusterRequest, DescribeQuorumRequest, MetadataResponse, describe_quorum_request,
+    describe_quorum_response,
 };
 
-use super::{CALL_TIMEOUT, Connection, Endpoint, delete_topic, error_code};
+use super::{CALL_TIMEOUT, Connection, Endpoint, error_code};
 
 /// Allows for a response about 100,000 partitions.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Ends the text of an error that no retry will cure.
 pub(crate) const NEEDS_ACLS: &str = "docs/game-day.md lists the ACLs that a run needs";
-const TOPIC_RESOURCE: i8 = 2;
-const TOPICS_PER_REQUEST: usize = 1_000;
-const DELETE_BY_ID_VERSION: i16 = 6;
 
 /// Its errors are texts for the user.
 #[derive(Debug)]
@@ -34,10 +31,7 @@ pub(crate) struct AdminClient {
 impl AdminClient {
     pub(crate) fn connect(endpoint: &Endpoint) -> Result<AdminClient, String> {
         let connected = endpoint.connect(CALL_TIMEOUT).and_then(|mut connection| {
-            let request = BrokerVersions::request(CHAOS_CLIENT_ID);
-            let response =
-                connection.call(BrokerVersions::REQUEST_VERSION, &request, CALL_TIMEOUT)?;
-            let versions = BrokerVersions::from_response(&response)?;
+            let versions = connection.versions(CALL_TIMEOUT)?.clone();
             Ok(AdminClient {
                 connection,
                 versions,
@@ -51,14 +45,8 @@ impl AdminClient {
     }
 
     pub(crate) fn send<R: Versioned>(&mut self, request: &R) -> Result<R::Response, String> {
-        let Some(version) = self.versions.choose(request) else {
-            return Err(format!(
-                "the broker does not offer the Kafka API with key {}",
-                R::KEY
-            ));
-        };
         self.connection
-            .call(version, request, TIMEOUT)
+            .send(request, TIMEOUT)
             .map_err(|error| error.to_string())
     }
 
@@ -116,55 +104,16 @@ impl AdminClient {
         topics: &[String],
         key: &str,
     ) -> Result<BTreeMap<String, u32>, String> {
-        let mut values = BTreeMap::new();
-        for names in topics.chunks(TOPICS_PER_REQUEST) {
-            let resources = names.iter().map(|name| {
-                DescribeConfigsResource::default()
-                    .with_resource_type(TOPIC_RESOURCE)
-                    .with_resource_name(text(name))
-                    .with_configuration_keys(Some(vec![text(key)]))
-            });
-            let request = DescribeConfigsRequest::default().with_resources(resources.collect());
-
-            for result in self.send(&request)?.results {
-                if result.error_code == error_code::UNKNOWN_TOPIC_OR_PARTITION {
-                    continue;
-                }
-                let name = result.resource_name.to_string();
-                check_code(result.error_code).map_err(|error| format!("topic {name}: {error}"))?;
-
-                let entry = result
-                    .configs
-                    .iter()
-                    .find(|entry| entry.name.as_str() == key);
-                let value = entry.and_then(|entry| entry.value.as_ref()?.parse::<u32>().ok());
-                let Some(value) = value else {
-                    return Err(format!("topic {name} has no number for {key}"));
-                };
-                values.insert(name, value);
-            }
-        }
-        Ok(values)
+        read_topic_config(&mut self.connection, topics, key).map_err(explain_error)
     }
+}
 
-    /// Deletes by id where topics have one, so that a newer topic with the same name is safe.
-    pub(crate) fn delete_topic(&mut self, topic: &MetadataResponseTopic) -> Result<(), String> {
-        let deleted = if topic.topic_id.is_nil() {
-            delete_topic(&mut self.connection, &name_of(topic), TIMEOUT)
-        } else {
-            let state = DeleteTopicState::default()
-                .with_name(None)
-                .with_topic_id(topic.topic_id);
-            let request = DeleteTopicsRequest::default()
-                .with_topics(vec![state])
-                .with_timeout_ms(millis(TIMEOUT));
-            self.connection
-                .call(DELETE_BY_ID_VERSION, &request, TIMEOUT)
-                .and_then(|response| chronik_client::first_entry(response.responses))
-                .map(|result| result.error_code)
-        };
-        check_code(deleted.map_err(|error| error.to_string())?)
+/// Adds the next step if the user lacks an ACL.
+pub(crate) fn explain_error(error: BrokerError) -> String {
+    if error.is_denied() {
+        return format!("{error}; {NEEDS_ACLS}");
     }
+    error.to_string()
 }
 
 fn quorum_request() -> DescribeQuorumRequest {

@@ -7,19 +7,17 @@ use std::time::Duration;
 use std::{io, thread};
 
 use chronik_admin::CHAOS_CLIENT_ID;
-use chronik_client::{Call, ClientError, metadata_request};
+use chronik_client::{Brokers, Call, ClientError, Identity, Link};
 use chronik_context::{Access, Login, Port, UNATTENDED};
 use chronik_security::Secret;
 use chronik_security::credentials::{Connector, Credentials, Sasl};
 use chronik_security::tls::TlsError;
 use kafka_protocol::messages::ApiVersionsRequest;
-use kafka_protocol::protocol::Request;
 
 use super::error_code;
 
 /// Part of every message about a certificate that has run out, on either side of a connection.
 pub(crate) const EXPIRED: &str = "expired";
-const METADATA_VERSION: i16 = 8;
 /// How often to ask whether a token is due for renewal.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 /// Added to a connect timeout for the four round trips of TLS and SCRAM, and for hashing the password.
@@ -64,11 +62,7 @@ pub(crate) struct Endpoint {
     pub(crate) user: User,
 }
 
-#[derive(Debug)]
-pub(crate) struct Connection {
-    client: chronik_client::Connection,
-    endpoint: Endpoint,
-}
+pub(crate) type Connection = Link<User>;
 
 impl Connectors {
     /// The janitor of a run logs in after the terminal may have gone, so a password cannot come from a prompt.
@@ -104,8 +98,7 @@ impl User {
         }
     }
 
-    /// Makes every connection check the cluster id before its first request. A name or an address may lead to another
-    /// cluster at any time, for example when a pod's address is reused.
+    /// Makes every connection check the cluster id before its first request.
     pub(crate) fn pinned_to(self, cluster_id: &str) -> User {
         let pinned = PinnedCluster {
             id: cluster_id.to_owned(),
@@ -180,6 +173,11 @@ impl User {
         }
     }
 
+    pub(crate) fn brokers(&self, nodes: &[Endpoint], connect_timeout: Duration) -> Brokers<User> {
+        let addresses = nodes.iter().map(|node| node.address.clone());
+        Brokers::new(self.clone(), CHAOS_CLIENT_ID, addresses, connect_timeout)
+    }
+
     /// The same credentials, for requests that may be refused.
     pub(super) fn expecting_refusals(&self) -> User {
         User {
@@ -205,60 +203,21 @@ impl User {
 impl Endpoint {
     /// Connects from the calling thread's network namespace, and logs in.
     pub(crate) fn connect(&self, timeout: Duration) -> Result<Connection, ClientError> {
-        self.connect_as(CHAOS_CLIENT_ID, timeout)
-    }
-
-    pub(crate) fn connect_as(
-        &self,
-        client_id: &str,
-        mut timeout: Duration,
-    ) -> Result<Connection, ClientError> {
-        let connector = self.user.connector();
-        if *connector.credentials() != Credentials::default() {
-            timeout += LOGIN_TIMEOUT;
-        }
-        let client =
-            chronik_client::Connection::open_with(&self.address, client_id, timeout, &connector);
-        let mut connection = Connection {
-            client: client.inspect_err(|error| self.observe_error(error))?,
-            endpoint: self.clone(),
-        };
-
-        if let Some(pinned) = &self.user.pinned {
-            // However this fails, the caller's own request has not been sent.
-            self.check_cluster(&mut connection, pinned, timeout)
-                .map_err(|problem| ClientError::NotSent(io::Error::other(problem)))?;
-        }
+        let mut connection = self.link(timeout);
+        connection.connect()?;
         Ok(connection)
     }
 
-    fn check_cluster(
-        &self,
-        connection: &mut Connection,
-        pinned: &PinnedCluster,
-        timeout: Duration,
-    ) -> Result<(), String> {
-        let no_topics: &[&str] = &[];
-        let response = connection
-            .call(
-                METADATA_VERSION,
-                &metadata_request(Some(no_topics)),
-                timeout,
-            )
-            .map_err(|error| error.to_string())?;
+    /// Returns a connection that is opened by its first request.
+    pub(crate) fn link(&self, connect_timeout: Duration) -> Connection {
+        self.link_as(CHAOS_CLIENT_ID, connect_timeout)
+    }
 
-        match response.cluster_id.as_deref().unwrap_or_default() {
-            "" => Err("the broker has not joined a cluster".into()),
-            id if id == pinned.id => Ok(()),
-            id => {
-                let text = format!(
-                    "{} belongs to cluster {id}, not to {}",
-                    self.address, pinned.id
-                );
-                _ = pinned.mismatch.set(text.clone());
-                Err(text)
-            }
+    pub(crate) fn link_as(&self, client_id: &str, mut connect_timeout: Duration) -> Connection {
+        if *self.user.connector().credentials() != Credentials::default() {
+            connect_timeout += LOGIN_TIMEOUT;
         }
+        Link::new(self.user.clone(), client_id, &self.address, connect_timeout)
     }
 
     /// Whether the node responds to ApiVersions, which needs no login and so no quorum.
@@ -270,41 +229,38 @@ impl Endpoint {
             .and_then(|mut connection| connection.call(0, &request, SERVING_TIMEOUT))
             .is_ok_and(|response| response.error_code == error_code::NONE)
     }
-
-    /// A connection that is lost, even during the handshake or the login, is not a refusal.
-    fn observe_error(&self, error: &ClientError) {
-        let is_refusal = match error {
-            ClientError::Authentication(_) => true,
-            // Only a fault lets a certificate run out.
-            ClientError::Tls(text) => !text.contains(EXPIRED),
-            _ => false,
-        };
-        if is_refusal {
-            self.user.note_refusal(format!("{}: {error}", self.address));
-        }
-    }
 }
 
-impl Call for Connection {
-    fn call<R: Request>(
-        &mut self,
-        version: i16,
-        request: &R,
-        timeout: Duration,
-    ) -> Result<R::Response, ClientError> {
-        self.client
-            .replace_connector(self.endpoint.user.connector());
-        let response = self.client.call(version, request, timeout);
-        response.inspect_err(|error| self.endpoint.observe_error(error))
+impl Identity for User {
+    fn connector(&self) -> Connector {
+        User::connector(self)
     }
 
-    /// Returns the error code of a response, after noting it if it denies the request.
-    fn observe(&self, code: i16) -> i16 {
-        if error_code::AUTHORIZATION_FAILED.contains(&code) {
-            let Endpoint { address, user } = &self.endpoint;
-            user.note_refusal(format!("{address}: authorization failed with error {code}"));
+    fn cluster_id(&self) -> Option<&str> {
+        Some(&self.pinned.as_ref()?.id)
+    }
+
+    /// A connection that is lost, even during the handshake or the login, is not a refusal.
+    fn observe_error(&self, address: &str, error: &ClientError) {
+        match error {
+            // Only a fault lets a certificate run out.
+            ClientError::Tls(text) if text.contains(EXPIRED) => {}
+            ClientError::Tls(_) | ClientError::Authentication(_) => {
+                self.note_refusal(format!("{address}: {error}"))
+            }
+            ClientError::WrongCluster { .. } => {
+                if let Some(pinned) = &self.pinned {
+                    _ = pinned.mismatch.set(error.to_string());
+                }
+            }
+            _ => {}
         }
-        code
+    }
+
+    fn observe_code(&self, address: &str, code: i16) {
+        if error_code::AUTHORIZATION_FAILED.contains(&code) {
+            self.note_refusal(format!("{address}: authorization failed with error {code}"));
+        }
     }
 }
 
@@ -337,14 +293,20 @@ mod tests {
     #[test]
     fn only_the_first_refusal_is_reported_and_a_lost_connection_is_none() {
         let user = User::default();
-        let node = user.at("node:1");
-        node.observe_error(&ClientError::NotSent(io::ErrorKind::UnexpectedEof.into()));
-        node.observe_error(&ClientError::Tls(format!("the certificate {EXPIRED}")));
+        let node = "node:1";
+        user.observe_error(
+            node,
+            &ClientError::NotSent(io::ErrorKind::UnexpectedEof.into()),
+        );
+        user.observe_error(
+            node,
+            &ClientError::Tls(format!("the certificate {EXPIRED}")),
+        );
         user.expecting_refusals().note_refusal("too early".into());
         assert_eq!(user.take_refusal(), None);
 
-        node.observe_error(&ClientError::Authentication("first".into()));
-        node.observe_error(&ClientError::Tls("second".into()));
+        user.observe_error(node, &ClientError::Authentication("first".into()));
+        user.observe_error(node, &ClientError::Tls("second".into()));
         let expected = "node:1: authentication failed: first";
         assert_eq!(user.take_refusal().as_deref(), Some(expected));
         assert_eq!(user.take_refusal(), None);

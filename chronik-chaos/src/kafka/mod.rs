@@ -11,7 +11,7 @@ use std::time::Duration;
 use chronik_client::{ClientError, Metadata};
 use chronik_local::wait;
 
-pub(crate) use admin::{AdminClient, NEEDS_ACLS, check_code, name_of};
+pub(crate) use admin::{AdminClient, NEEDS_ACLS, check_code, explain_error, name_of};
 pub(crate) use chronik_client::{
     CoordinatorKey, EARLIEST, Fetched, Joined, LATEST, Produced, Sequence, commit_offsets,
     committed_offsets, create_topic, decode_assignment, delete_topic, encode_assignment,

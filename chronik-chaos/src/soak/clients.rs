@@ -68,29 +68,7 @@ pub(super) struct Topic {
 #[derive(Debug)]
 pub(super) struct NodeConnection {
     pub(super) node: u32,
-    endpoint: Endpoint,
-    connection: Option<Connection>,
-}
-
-impl NodeConnection {
-    fn new(node: u32, endpoint: Endpoint) -> NodeConnection {
-        NodeConnection {
-            node,
-            endpoint,
-            connection: None,
-        }
-    }
-
-    pub(super) fn call<T>(
-        &mut self,
-        request: impl FnOnce(&mut Connection) -> Result<T, ClientError>,
-    ) -> Result<T, ClientError> {
-        let kept = self.connection.take();
-        let mut connection = kept.map_or_else(|| self.endpoint.connect(CONNECT_TIMEOUT), Ok)?;
-        let response = request(&mut connection)?;
-        self.connection = Some(connection);
-        Ok(response)
-    }
+    pub(super) connection: Connection,
 }
 
 impl Topic {
@@ -132,7 +110,7 @@ impl Clients {
         ]);
         let replicas = i16::try_from(cluster.rf).expect("a cluster has few nodes");
         let create_share = |first: u32| {
-            let mut node = NodeConnection::new(Soak::STEADY_NODE, endpoint.clone());
+            let mut node = endpoint.link(CONNECT_TIMEOUT);
             let mut topics = (first..spec.topics)
                 .step_by(CREATORS as usize)
                 .map(Topic::new);
@@ -159,7 +137,7 @@ impl Clients {
                 })
         })?;
 
-        let mut node = NodeConnection::new(Soak::STEADY_NODE, endpoint.clone());
+        let mut node = endpoint.link(CONNECT_TIMEOUT);
         retry_until(deadline, &mut node, |connection| {
             let mut view = all_metadata(connection, CALL_TIMEOUT)?;
             view.topics
@@ -254,8 +232,10 @@ impl Clients {
     pub(super) fn connections(&self) -> Vec<NodeConnection> {
         self.endpoints
             .iter()
-            .cloned()
-            .map(|(node, endpoint)| NodeConnection::new(node, endpoint))
+            .map(|(node, endpoint)| NodeConnection {
+                node: *node,
+                connection: endpoint.link(CONNECT_TIMEOUT),
+            })
             .collect()
     }
 
@@ -296,10 +276,9 @@ impl Clients {
             {
                 refreshed = Instant::now();
                 nodes.rotate_left(1);
-                let view = nodes.iter_mut().find_map(|node| {
-                    node.call(|connection| all_metadata(connection, CALL_TIMEOUT))
-                        .ok()
-                });
+                let view = nodes
+                    .iter_mut()
+                    .find_map(|node| all_metadata(&mut node.connection, CALL_TIMEOUT).ok());
                 for found in view.iter().flat_map(|view| &view.topics) {
                     // A node that has just started may know no leader; the last known one is then the better guess.
                     let leader = found
@@ -324,14 +303,11 @@ impl Clients {
 
 fn retry_until<T>(
     deadline: Instant,
-    node: &mut NodeConnection,
+    connection: &mut Connection,
     request: impl Fn(&mut Connection) -> Result<Result<T, String>, ClientError>,
 ) -> Result<T, String> {
     loop {
-        match node
-            .call(&request)
-            .unwrap_or_else(|failed| Err(failed.to_string()))
-        {
+        match request(connection).unwrap_or_else(|failed| Err(failed.to_string())) {
             Err(_) if Instant::now() < deadline => sleep(BACKOFF),
             outcome => return outcome,
         }

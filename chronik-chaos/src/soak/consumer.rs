@@ -64,15 +64,13 @@ impl Consumer<'_> {
         let positions =
             positions.map(|topic| ((topic.name.as_str(), 0), topic.read_end.load(Relaxed)));
         let positions: Vec<_> = positions.collect();
-        let Ok(results) = node.call(|connection| {
-            fetch_all(
-                connection,
-                &positions,
-                FETCH_BYTES,
-                FETCH_WAIT,
-                CALL_TIMEOUT,
-            )
-        }) else {
+        let Ok(results) = fetch_all(
+            &mut node.connection,
+            &positions,
+            FETCH_BYTES,
+            FETCH_WAIT,
+            CALL_TIMEOUT,
+        ) else {
             return self.clients.request_metadata();
         };
 
@@ -121,9 +119,12 @@ impl Consumer<'_> {
     /// Continues at the log start offset, if that has overtaken the consumer.
     fn skip_deleted(&self, node: &mut NodeConnection, index: usize) {
         let topic = &self.clients.topics[index];
-        let Ok(Ok(start)) = node
-            .call(|connection| list_offsets(connection, (&topic.name, 0), EARLIEST, CALL_TIMEOUT))
-        else {
+        let Ok(Ok(start)) = list_offsets(
+            &mut node.connection,
+            (&topic.name, 0),
+            EARLIEST,
+            CALL_TIMEOUT,
+        ) else {
             return self.clients.request_metadata();
         };
 

@@ -68,8 +68,7 @@ impl Producer<'_> {
         });
         let encoded: Vec<_> = encoded.collect();
         let timeouts = (BROKER_TIMEOUT, CALL_TIMEOUT);
-        let response =
-            node.call(|connection| produce_all(connection, &encoded, ACKS_ALL, timeouts));
+        let response = produce_all(&mut node.connection, &encoded, ACKS_ALL, timeouts);
         let mut all_acked = true;
         for (index, batch) in batches.into_iter().enumerate() {
             all_acked &= self.complete(batch, response.as_ref().map(|results| &results[index]));

@@ -92,15 +92,13 @@ fn reread(
             .iter()
             .map(|(topic, offsets)| ((topic.name.as_str(), 0), offsets.start));
         let positions: Vec<_> = positions.collect();
-        let results = node.call(|connection| {
-            fetch_all(
-                connection,
-                &positions,
-                FETCH_BYTES,
-                FETCH_WAIT,
-                timeout.max(CALL_TIMEOUT),
-            )
-        });
+        let results = fetch_all(
+            &mut node.connection,
+            &positions,
+            FETCH_BYTES,
+            FETCH_WAIT,
+            timeout.max(CALL_TIMEOUT),
+        );
 
         let mut records = 0;
         let mut missing = Vec::new();

@@ -335,7 +335,7 @@ impl Member {
         let outcome = match &response {
             Ok(error_code::NONE) => Outcome::Ok,
             Ok(error_code::ILLEGAL_GENERATION | error_code::UNKNOWN_MEMBER_ID) => Outcome::Fail,
-            Err(ClientError::NotSent(_)) => Outcome::Fail,
+            Err(ClientError::NotSent(_) | ClientError::WrongCluster { .. }) => Outcome::Fail,
             _ => Outcome::Info,
         };
         self.record(Action::CommitEnd(CommitEnd { op, outcome }));

@@ -31,7 +31,7 @@ impl OffsetProber {
     }
 
     pub(super) fn run(self) {
-        let mut kept: Option<Connection> = None;
+        let mut connection = self.endpoint.link(CONNECT_TIMEOUT);
         let partitions =
             i32::try_from(self.clients.partitions).expect("a topic has few partitions");
         for partition in (0..partitions).cycle() {
@@ -39,26 +39,21 @@ impl OffsetProber {
                 return;
             }
             sleep(EVERY);
-            let connection = kept
-                .take()
-                .map_or_else(|| self.endpoint.connect(CONNECT_TIMEOUT), Ok);
-            kept = connection
-                .ok()
-                .and_then(|connection| self.query_end_offset(connection, partition));
+            if connection.connect().is_ok() {
+                self.query_end_offset(&mut connection, partition);
+            }
         }
     }
 
-    /// Returns the connection if it can be used again.
-    fn query_end_offset(&self, mut connection: Connection, partition: i32) -> Option<Connection> {
+    fn query_end_offset(&self, connection: &mut Connection, partition: i32) {
         let op = self.clients.journal.next_operation();
         let record = |action| self.clients.journal.record(self.proc, action);
         record(Action::ListOffsetsInvoke { op });
-        let response = list_offsets(&mut connection, (TOPIC, partition), LATEST, FETCH_TIMEOUT);
+        let response = list_offsets(connection, (TOPIC, partition), LATEST, FETCH_TIMEOUT);
         let latest = match &response {
             Ok(Ok(end)) => vec![(self.clients.name_of(partition), *end)],
             _ => Vec::new(),
         };
         record(Action::ListOffsetsEnd(ListOffsetsEnd { op, latest }));
-        response.is_ok().then_some(connection)
     }
 }

@@ -291,7 +291,9 @@ pub(crate) fn attempt_result(
         Err(
             ClientError::NotSent(_)
             | ClientError::InvalidRequest(_)
-            | ClientError::Authentication(_),
+            | ClientError::Authentication(_)
+            | ClientError::WrongCluster { .. }
+            | ClientError::Unsupported(_),
         ) => (AttemptResult::NotSent, None),
         Err(ClientError::Timeout) => (AttemptResult::Timeout, None),
         // An undecodable response is as indeterminate as none.

@@ -11,8 +11,8 @@ use crate::scenario::{Cluster, NodeIds};
 use crate::seed::Rng;
 
 /// Connect timeout; a node that exceeds it is retried later.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 const DEPLOYED_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A leader's node id and a connection to it.
@@ -36,7 +36,7 @@ pub(crate) struct Router {
     leader: Option<(i32, Endpoint)>,
     connection: Option<Connection>,
     /// For Metadata requests, by node: a login for each would take more CPU time than the load.
-    lookups: Vec<Option<Connection>>,
+    lookups: Vec<Connection>,
 }
 
 impl Router {
@@ -46,7 +46,10 @@ impl Router {
 
     pub(crate) fn to(bootstrap: Arc<Vec<Endpoint>>, destination: Destination, rng: Rng) -> Router {
         Router {
-            lookups: bootstrap.iter().map(|_| None).collect(),
+            lookups: bootstrap
+                .iter()
+                .map(|endpoint| endpoint.link(CONNECT_TIMEOUT))
+                .collect(),
             bootstrap,
             destination,
             rng,
@@ -102,58 +105,30 @@ impl Router {
         self.rng.shuffle(&mut order);
         order.into_iter().find_map(|index| {
             let endpoint = &self.bootstrap[index];
-            let broker = call_reusing(&mut self.lookups[index], endpoint, |connection| {
-                Ok(match &self.destination {
-                    Destination::Leader(topic, partition) => {
-                        metadata(connection, topic, METADATA_TIMEOUT)?
-                            .leader(topic, *partition)
-                            .cloned()
-                    }
-                    Destination::Replica(topic, partition) => {
-                        let view = metadata(connection, topic, METADATA_TIMEOUT)?;
-                        let known = view.partition(topic, *partition);
-                        let node = known.and_then(|known| self.rng.pick(&known.replicas));
-                        view.brokers
-                            .iter()
-                            .find(|broker| Some(&broker.id) == node)
-                            .cloned()
-                    }
-                    Destination::Coordinator(key) => {
-                        find_coordinator(connection, key, METADATA_TIMEOUT)?
-                    }
-                })
-            })??;
+            let connection = &mut self.lookups[index];
+            let broker = match &self.destination {
+                Destination::Leader(topic, partition) => {
+                    let view = metadata(connection, topic, METADATA_TIMEOUT).ok()?;
+                    view.leader(topic, *partition)?.clone()
+                }
+                Destination::Replica(topic, partition) => {
+                    let view = metadata(connection, topic, METADATA_TIMEOUT).ok()?;
+                    let node = *self
+                        .rng
+                        .pick(&view.partition(topic, *partition)?.replicas)?;
+                    view.brokers.into_iter().find(|broker| broker.id == node)?
+                }
+                Destination::Coordinator(key) => {
+                    find_coordinator(connection, key, METADATA_TIMEOUT).ok()??
+                }
+            };
             Some((broker.id, endpoint.user.at(broker.endpoint())))
         })
     }
 }
 
 fn fetch_metadata(endpoint: &Endpoint) -> Option<Metadata> {
-    fetch_metadata_reusing(&mut None, endpoint)
-}
-
-pub(super) fn fetch_metadata_reusing(
-    kept: &mut Option<Connection>,
-    endpoint: &Endpoint,
-) -> Option<Metadata> {
-    call_reusing(kept, endpoint, |connection| {
-        metadata(connection, TOPIC, METADATA_TIMEOUT)
-    })
-}
-
-/// Sends a request over a connection that is reused as long as it works.
-fn call_reusing<T>(
-    kept: &mut Option<Connection>,
-    endpoint: &Endpoint,
-    call: impl FnOnce(&mut Connection) -> Result<T, ClientError>,
-) -> Option<T> {
-    let mut connection = match kept.take() {
-        Some(connection) => connection,
-        None => endpoint.connect(CONNECT_TIMEOUT).ok()?,
-    };
-    let response = call(&mut connection).ok()?;
-    *kept = Some(connection);
-    Some(response)
+    metadata(&mut endpoint.link(CONNECT_TIMEOUT), TOPIC, METADATA_TIMEOUT).ok()
 }
 
 /// Number of the topic's replicas assigned to a node, according to the first node that responds.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use chronik_check::history::{Action, LeaderView, RaftStatus};
 
-use super::router::fetch_metadata_reusing;
+use super::router::{CONNECT_TIMEOUT, METADATA_TIMEOUT};
 use super::{Clients, TOPIC};
-use crate::kafka::{Connection, Endpoint};
+use crate::kafka::{Endpoint, metadata};
 
 const EVERY: Duration = Duration::from_millis(50);
 
@@ -33,11 +33,11 @@ impl Watcher {
     }
 
     pub(super) fn run(self) {
-        let mut connection: Option<Connection> = None;
+        let mut connection = self.endpoint.link(CONNECT_TIMEOUT);
         let mut known: BTreeMap<i32, (Option<i32>, i32)> = BTreeMap::new();
         while !self.clients.progress.readers_stop() {
             sleep(EVERY);
-            let Some(view) = fetch_metadata_reusing(&mut connection, &self.endpoint) else {
+            let Ok(view) = metadata(&mut connection, TOPIC, METADATA_TIMEOUT) else {
                 continue;
             };
 

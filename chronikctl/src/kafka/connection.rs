@@ -203,7 +203,9 @@ fn failure(error: &ClientError, address: &str, timeout: Duration) -> Failure {
         ClientError::Disconnected(_) | ClientError::Tls(_) => {
             Failure::new(Code::Unreachable, format!("{address}: {error}"))
         }
-        ClientError::InvalidResponse(_) => {
+        ClientError::InvalidResponse(_)
+        | ClientError::WrongCluster { .. }
+        | ClientError::Unsupported(_) => {
             Failure::new(Code::Internal, format!("{address}: {error}"))
         }
     }

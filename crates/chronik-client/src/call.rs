@@ -6,7 +6,7 @@ use kafka_protocol::protocol::Request;
 
 use crate::{ClientError, Connection};
 
-/// A blocking connection to one broker. A tool implements this for a wrapper of [`Connection`] in order to see every
+/// A blocking connection to one broker. [`Link`](crate::Link) implements this in order to show a tool every
 /// failure and every error code of operations such as [`produce`](crate::produce).
 pub trait Call {
     /// Sends a request once and waits for its response; the timeout covers both.

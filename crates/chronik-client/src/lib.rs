@@ -7,15 +7,21 @@
 //! [`requests`] builds the common requests for either connection. The blocking operations, such as [`produce`], [`fetch`]
 //! and [`join_group`], also send the request and read its response. They use the last version without tagged fields,
 //! which Chronik and Apache Kafka both support.
+//!
+//! A tool keeps a [`Link`] to one broker, or [`Brokers`] for a whole cluster. The [`Cleaner`] deletes what a tool has
+//! created, and is the only part of this crate that retries.
 
 mod aborted;
 mod batches;
+mod brokers;
 mod call;
+mod cleaner;
 mod codec;
 mod connection;
 mod decode;
 mod error;
 mod groups;
+mod link;
 mod login;
 mod partitioner;
 mod partitions;
@@ -31,15 +37,18 @@ use kafka_protocol::protocol::StrBytes;
 
 pub use aborted::AbortedBatches;
 pub use batches::{complete_batches, verified_batches};
+pub use brokers::{Brokers, EndOffsets, read_topic_config};
 pub use call::{Call, first_entry};
+pub use cleaner::{Cleaner, FoundGroup, FoundTopic, Ownership};
 pub use codec::InFlight;
 pub use connection::{AsyncConnection, Connection};
 pub use decode::{Decoded, decode, decode_prefix};
-pub use error::ClientError;
+pub use error::{BrokerError, ClientError, check_code};
 pub use groups::{
     Committed, CoordinatorKey, Joined, commit_offsets, committed_offsets, decode_assignment,
     encode_assignment, find_coordinator, heartbeat, join_group, leave_group, sync_group,
 };
+pub use link::{Identity, Link};
 pub use login::Login;
 pub use partitioner::partition_for_key;
 pub use partitions::{

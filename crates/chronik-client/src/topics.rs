@@ -9,7 +9,7 @@ use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse};
 
 use crate::{Call, ClientError, first_entry, requests, topic_name};
 
-const METADATA_VERSION: i16 = 8;
+pub(crate) const METADATA_VERSION: i16 = 8;
 const CREATE_TOPICS_VERSION: i16 = 4;
 const DELETE_TOPICS_VERSION: i16 = 3;
 

@@ -51,7 +51,7 @@ const AREAS: &[Area] = &[
     },
     Area {
         sources: &["chronik-chaos"],
-        tests: &["chaos::", "chaos_agent::", "game_day::", "soak::", "proxy::"],
+        tests: &["chaos::", "chaos_agent::", "cleaner::", "game_day::", "soak::", "proxy::"],
     },
     Area {
         sources: &["chronik-chaos/src/proxy", "crates/chronik-proxy"],

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use chronik_client::check_code;
 use kafka_protocol::messages::{ListGroupsRequest, OffsetFetchRequest};
 
-use super::brokers::{Brokers, check_code};
+use super::brokers::Brokers;
 use crate::error::BenchError;
 use crate::output::chain;
 use crate::signals::Signals;
 
-const LIST_GROUPS_VERSION: i16 = 2;
-const OFFSET_FETCH_VERSION: i16 = 5;
 /// Each group costs one request at the start and one at the end.
 const GROUPS_PER_BROKER_MAX: usize = 2_000;
 
@@ -40,8 +39,7 @@ impl GroupOffsets {
         topics: &[String],
         signals: &Signals,
     ) -> Result<(), BenchError> {
-        let mut listed =
-            brokers.call(address, LIST_GROUPS_VERSION, &ListGroupsRequest::default())?;
+        let mut listed = brokers.call(address, &ListGroupsRequest::default())?;
         check_code("ListGroups", listed.error_code)?;
         if listed.groups.len() > GROUPS_PER_BROKER_MAX {
             self.problem = Some(format!(
@@ -60,7 +58,7 @@ impl GroupOffsets {
             let request = OffsetFetchRequest::default()
                 .with_group_id(group.group_id.clone())
                 .with_topics(None);
-            let response = brokers.call(address, OFFSET_FETCH_VERSION, &request)?;
+            let response = brokers.call(address, &request)?;
             if let Err(failed) = check_code("OffsetFetch", response.error_code) {
                 self.problem = Some(chain(&failed));
             }

@@ -24,9 +24,7 @@ const FETCH_WAIT: Duration = Duration::from_millis(200);
 
 pub(super) struct Client<'a> {
     aging: &'a Aging<'a>,
-    client_id: String,
-    endpoints: &'a [Endpoint],
-    connections: Vec<Option<Connection>>,
+    connections: Vec<Connection>,
     /// The index of the node that gets the next request first.
     current: usize,
 }
@@ -56,25 +54,28 @@ impl Record {
 impl<'a> Client<'a> {
     /// A client of the workload's user, which has only the ACLs that it needs.
     pub(super) fn new(aging: &'a Aging<'a>, name: &str) -> Client<'a> {
-        Client {
-            aging,
-            client_id: format!("{AGING_PREFIX}{name}"),
-            endpoints: &aging.workload_endpoints,
-            connections: aging.workload_endpoints.iter().map(|_| None).collect(),
-            current: 0,
-        }
+        Client::with_endpoints(aging, name, &aging.workload_endpoints)
     }
 
     pub(super) fn for_operator(aging: &'a Aging<'a>) -> Client<'a> {
+        Client::with_endpoints(aging, "operator", &aging.operator_endpoints)
+    }
+
+    fn with_endpoints(aging: &'a Aging<'a>, name: &str, endpoints: &[Endpoint]) -> Client<'a> {
+        let client_id = format!("{AGING_PREFIX}{name}");
+        let connections = endpoints
+            .iter()
+            .map(|endpoint| endpoint.link_as(&client_id, CALL_TIMEOUT));
         Client {
-            endpoints: &aging.operator_endpoints,
-            ..Client::new(aging, "operator")
+            aging,
+            connections: connections.collect(),
+            current: 0,
         }
     }
 
     /// Chooses the node that gets the next request first. Turn 0 is the steady node's.
     pub(super) fn prefer_node(&mut self, turn: u64) {
-        self.current = turn as usize % self.endpoints.len();
+        self.current = turn as usize % self.connections.len();
     }
 
     /// Repeats a request until it succeeds.
@@ -97,31 +98,18 @@ impl<'a> Client<'a> {
         let aging = self.aging;
         aging.retry(action, || {
             let mut errors = Vec::new();
-            for _ in 0..self.endpoints.len() {
-                let error = match self.call_current_node(&mut request) {
+            for _ in 0..self.connections.len() {
+                let error = match request(&mut self.connections[self.current]) {
                     Ok((error_code::NONE, response)) => return Ok(Some(response)),
                     Ok((code, _)) if final_errors.contains(&code) => return Ok(None),
                     Ok((code, _)) => format!("error {code}"),
                     Err(error) => error.to_string(),
                 };
                 errors.push(format!("n{}: {error}", self.current + 1));
-                self.current = (self.current + 1) % self.endpoints.len();
+                self.current = (self.current + 1) % self.connections.len();
             }
             Err(errors.join("; "))
         })
-    }
-
-    fn call_current_node<T>(
-        &mut self,
-        request: impl FnOnce(&mut Connection) -> Answer<T>,
-    ) -> Answer<T> {
-        let mut connection = match self.connections[self.current].take() {
-            Some(connection) => connection,
-            None => self.endpoints[self.current].connect_as(&self.client_id, CALL_TIMEOUT)?,
-        };
-        let answer = request(&mut connection)?;
-        self.connections[self.current] = Some(connection);
-        Ok(answer)
     }
 
     /// The first such request makes the cluster create the coordinator's internal topic.
@@ -142,7 +130,7 @@ impl<'a> Client<'a> {
         configs: &[(&str, String)],
     ) -> Result<String, Failure> {
         let topic = format!("{AGING_PREFIX}{name}");
-        let replicas = i16::try_from(self.endpoints.len()).expect("a cluster has few nodes");
+        let replicas = i16::try_from(self.connections.len()).expect("a cluster has few nodes");
         let retention = self.aging.clients.spec.retention.0;
         let mut configs = configs.to_vec();
         configs.push(("retention.ms", retention.as_millis().to_string()));
