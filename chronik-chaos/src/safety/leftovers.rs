@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::thread::sleep;
 use std::time::Duration;
 
-use chronik_client::{BrokerError, FoundTopic, Ownership};
+use chronik_client::{BrokerError, EndOffsets, FoundTopic, Ownership};
 use serde::{Deserialize, Serialize};
 
 use super::{Consent, Refusal, list_some};
@@ -104,26 +104,17 @@ pub(crate) fn remove_leftovers(
         return Ok(done);
     }
 
-    // Deleting the topics of a run in progress would make it report lost records.
     let ends = cleaner.read_end_offsets(&own).map_err(refuse)?;
     sleep(ACTIVITY_WINDOW);
-    let mut is_idle = cleaner.read_end_offsets(&own).map_err(refuse)? == ends;
-    if is_idle {
-        let names = list_some(own.iter().map(|topic| &topic.name), ", ");
-        consent.obtain(
-            attachment,
-            &format!("Delete {names} and the consumer group {GROUP}?"),
-        )?;
-        // The user may have taken a long time to answer.
-        is_idle = cleaner.read_end_offsets(&own).map_err(refuse)? == ends;
-    }
-    if !is_idle {
-        done.push(
-            "kept the topics of a run that is still writing to them; it removes them when it ends"
-                .into(),
-        );
-        return Ok(done);
-    }
+    require_idle(&mut cleaner, &own, &ends)?;
+
+    let names = list_some(own.iter().map(|topic| &topic.name), ", ");
+    consent.obtain(
+        attachment,
+        &format!("Delete {names} and the consumer group {GROUP}?"),
+    )?;
+    // The user may have taken a long time to answer.
+    require_idle(&mut cleaner, &own, &ends)?;
 
     done.extend(remove_selected(&mut cleaner, |topic| own.contains(topic))?);
     Ok(done)
@@ -145,6 +136,23 @@ pub(super) fn is_group_taken(nodes: &[Endpoint]) -> Result<bool, String> {
         .list_groups::<Mark>()
         .map_err(explain_error)?;
     Ok(groups.iter().any(|group| !group.is_own))
+}
+
+/// Deleting the topics of a run in progress would make it report lost records. A topic that has vanished is no sign of
+/// life, because the janitor of a killed run also deletes topics.
+fn require_idle(
+    cleaner: &mut Cleaner,
+    topics: &BTreeSet<FoundTopic<Mark>>,
+    earlier_ends: &EndOffsets,
+) -> Result<(), Refusal> {
+    let ends = cleaner.read_end_offsets(topics).map_err(refuse)?;
+    if ends
+        .iter()
+        .any(|(partition, end)| earlier_ends.get(partition) != Some(end))
+    {
+        return Err(Refusal::StillWriting);
+    }
+    Ok(())
 }
 
 fn remove_selected(

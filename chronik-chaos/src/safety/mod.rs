@@ -54,6 +54,8 @@ pub(crate) enum Refusal {
     AbortIf(String),
     #[error("nothing was changed: this needs your consent; answer `y` at a terminal, or add --yes")]
     NoConsent,
+    #[error("a run is still writing to them, and removes them when it ends")]
+    StillWriting,
     #[error("cannot remove the topics and the consumer group of chronik-chaos: {0}")]
     Cleanup(String),
     #[error(transparent)]
