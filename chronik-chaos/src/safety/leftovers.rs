@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::{Consent, Refusal, list_some};
 use crate::cluster::Attachment;
 use crate::kafka::{CALL_TIMEOUT, Endpoint, User, explain_error};
-use crate::seed;
 use crate::soak::TOPIC_PREFIX;
 use crate::workload::{GROUP, OUTPUT_TOPIC, STATE_TOPIC, TOPIC};
+use crate::{output, seed};
 
+/// How long `heal` waits for a cluster that has stopped responding.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// A run in progress writes to its topics within this time.
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(2);
 
@@ -87,7 +89,9 @@ pub(crate) fn remove_leftovers(
     attachment: &Attachment,
     consent: &Consent,
 ) -> Result<Vec<String>, Refusal> {
-    let mut cleaner = log_in(attachment)?;
+    let mut cleaner = log_in(attachment)?.attended(OUTAGE_TIMEOUT, |error| {
+        output::line(format!("{error}; trying again"));
+    });
     let found = cleaner.list_topics::<Mark>().map_err(refuse)?;
     let (own, foreign): (BTreeSet<_>, BTreeSet<_>) =
         found.into_iter().partition(|topic| topic.owner.is_some());
@@ -164,9 +168,15 @@ fn remove_selected(
     let groups =
         cleaner.delete_groups_of_topic::<Mark>(|topic| topic.name == TOPIC && select(topic));
     let topics = cleaner.delete_topics(select).map_err(refuse)?;
+    let groups = groups.map_err(|error| {
+        Refusal::Cleanup(format!(
+            "the topics were removed, but the group `{GROUP}` may stay until the next run ends: {}",
+            explain_error(error)
+        ))
+    })?;
 
     let mut done = Vec::new();
-    for name in groups.map_err(refuse)? {
+    for name in groups {
         done.push(format!("removed the consumer group `{name}`"));
     }
     for name in topics {
