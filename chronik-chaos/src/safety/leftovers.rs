@@ -165,10 +165,10 @@ fn remove_selected(
 ) -> Result<Vec<String>, Refusal> {
     // The group belongs to the run that owns the topic `chaos`, so it has to go first. The topics hold the disk space,
     // so they are deleted even if the group cannot be.
-    let groups =
-        cleaner.delete_groups_of_topic::<Mark>(|topic| topic.name == TOPIC && select(topic));
+    let group_removal =
+        cleaner.delete_group_of_topic::<Mark>(GROUP, |topic| topic.name == TOPIC && select(topic));
     let topics = cleaner.delete_topics(select).map_err(refuse)?;
-    let groups = groups.map_err(|error| {
+    let had_group = group_removal.map_err(|error| {
         Refusal::Cleanup(format!(
             "the topics were removed, but the group `{GROUP}` may stay until the next run ends: {}",
             explain_error(error)
@@ -176,8 +176,8 @@ fn remove_selected(
     })?;
 
     let mut done = Vec::new();
-    for name in groups {
-        done.push(format!("removed the consumer group `{name}`"));
+    if had_group {
+        done.push(format!("removed the consumer group `{GROUP}`"));
     }
     for name in topics {
         done.push(format!("removed the topic `{name}`"));

@@ -213,48 +213,35 @@ impl<I: Identity + Clone> Cleaner<I> {
         &mut self,
         select: impl Fn(&str) -> bool,
     ) -> Result<BTreeSet<String>, BrokerError> {
-        self.delete_groups_while::<O>(select, |_| Ok(true))
-    }
-
-    /// Deletes the tool's groups only while a selected topic exists. If all runs use the same group name, then the group
-    /// belongs to the run that owns the topic.
-    pub fn delete_groups_of_topic<O: Ownership>(
-        &mut self,
-        select: impl Fn(&FoundTopic<O>) -> bool,
-    ) -> Result<BTreeSet<String>, BrokerError> {
-        self.delete_groups_while::<O>(
-            |_| true,
-            |brokers| {
-                let topics = list_topics_everywhere::<O>(brokers)?;
-                Ok(topics
-                    .iter()
-                    .any(|topic| topic.owner.is_some() && select(topic)))
-            },
-        )
-    }
-
-    fn delete_groups_while<O: Ownership>(
-        &mut self,
-        select: impl Fn(&str) -> bool,
-        is_allowed: impl Fn(&mut Brokers<I>) -> Result<bool, BrokerError>,
-    ) -> Result<BTreeSet<String>, BrokerError> {
         let mut deleted = BTreeSet::new();
-        self.retry(|brokers| {
-            if !is_allowed(brokers)? {
-                return Ok(());
-            }
-            ask_brokers(brokers, Required::All, |link| {
-                for group in list_groups::<O>(link, &select)? {
-                    if group.is_own {
-                        delete_group(link, &group.name)?;
-                        deleted.insert(group.name);
-                    }
-                }
-                Ok(())
-            })?;
-            Ok(())
-        })?;
+        self.retry(|brokers| delete_groups::<O>(brokers, &select, &mut deleted))?;
         Ok(deleted)
+    }
+
+    /// For a tool whose runs all use one group name. The group belongs to the run that owns a certain topic, so it is
+    /// deleted only while a selected topic exists. Returns whether there was a group to delete.
+    pub fn delete_group_of_topic<O: Ownership>(
+        &mut self,
+        group: &str,
+        select: impl Fn(&FoundTopic<O>) -> bool,
+    ) -> Result<bool, BrokerError> {
+        self.retry(|brokers| {
+            let topics = list_topics_everywhere::<O>(brokers)?;
+            if !topics
+                .iter()
+                .any(|topic| topic.owner.is_some() && select(topic))
+            {
+                return Ok(false);
+            }
+
+            // Once the coordinator has deleted the group, the other brokers do not matter.
+            let mut deleted = BTreeSet::new();
+            let outcome = delete_groups::<O>(brokers, |name| name == group, &mut deleted);
+            if !deleted.is_empty() {
+                return Ok(true);
+            }
+            outcome.map(|()| false)
+        })
     }
 
     fn retry<T>(
@@ -427,6 +414,24 @@ fn list_groups<O: Ownership>(
         groups.push(FoundGroup { name, is_own });
     }
     Ok(groups)
+}
+
+/// Adds to `deleted` even if a broker fails.
+fn delete_groups<O: Ownership>(
+    brokers: &mut Brokers<impl Identity + Clone>,
+    select: impl Fn(&str) -> bool,
+    deleted: &mut BTreeSet<String>,
+) -> Result<(), BrokerError> {
+    ask_brokers(brokers, Required::All, |link| {
+        for group in list_groups::<O>(link, &select)? {
+            if group.is_own {
+                delete_group(link, &group.name)?;
+                deleted.insert(group.name);
+            }
+        }
+        Ok(())
+    })?;
+    Ok(())
 }
 
 fn delete_group(link: &mut Link<impl Identity>, name: &str) -> Result<(), BrokerError> {
