@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub(crate) use broker::Broker;
+pub(crate) use broker::{Broker, User};
 pub(crate) use consent::ask_user;
 pub(crate) use demand::Demand;
 use footprint::Footprint;
