@@ -225,7 +225,7 @@ fn offsets_outside_a_transaction_fail_once_they_have_duplicated_a_record() {
             (Passes, "fetch 0 rr, write 0, send-offset 1, end, commit 1"),
             (
                 Passes,
-                "fetch 0 rr, write 0, send-offset 1, end, kill, resume 1, write 0, write 1, end",
+                "fetch 0 rr, write 0, send-offset 1, end, kill, resume 1, write 0, send-offset 2, end",
             ),
             (NotChecked, "fetch 0 r, write 0, end, send-offset 1, end"),
             // The pipeline announces each of its starts.
