@@ -117,10 +117,10 @@ impl FrameReader {
         let permit = permit.map_err(|_| Failure::Closed)?;
         bytes.reserve_exact(total - bytes.len());
 
-        let patience = self.peer.progress_timeout(queued.elapsed());
+        let step_timeout = self.peer.progress_timeout(queued.elapsed());
         while bytes.len() < total {
             let length = total.min(bytes.len() + PROGRESS_BYTES);
-            match timeout(patience, fill(stream, &mut bytes, length)).await {
+            match timeout(step_timeout, fill(stream, &mut bytes, length)).await {
                 Ok(result) => result?,
                 // The semaphore gives all its free permits to the first frame that waits.
                 Err(_) if budget.available_permits() == 0 => {

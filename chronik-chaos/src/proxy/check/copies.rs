@@ -22,7 +22,7 @@ const WRITE_RECORDS: usize = 10;
 /// The accepted probability that an application's own repetitions are taken for retries.
 const CHANCE_MAX: f64 = 0.0001;
 /// An application is not assumed to give up waiting for an acknowledgement sooner than this.
-const PATIENCE_MS_MIN: u64 = 100;
+const TIMEOUT_MS_MIN: u64 = 100;
 const SLOW_RECORDS_PER_RETRY_MAX: usize = 4;
 /// A record that is repeated this often without a motive is a heartbeat, if the topic has many other records.
 const HEARTBEAT_REPEATS_MIN: usize = 3;
@@ -580,14 +580,14 @@ impl Record<'_> {
             .origin
             .requested_us
             .abs_diff(write.origin.requested_us);
-        let patience_ms = match copy.hash().timestamp_ms.abs_diff(self.hash().timestamp_ms) {
+        let timeout_ms = match copy.hash().timestamp_ms.abs_diff(self.hash().timestamp_ms) {
             0 => sent_after_us / 1000,
             created_after_ms => created_after_ms,
         };
         if write.origin.rule.is_some()
             && sent_after_us > 0
             && copy.hash().content == self.hash().content
-            && (PATIENCE_MS_MIN..write.waited_ms()).contains(&patience_ms)
+            && (TIMEOUT_MS_MIN..write.waited_ms()).contains(&timeout_ms)
         {
             return Some(Motive::LateAcknowledgement);
         }
