@@ -231,8 +231,10 @@ pub(crate) fn run_timer(dir: &Path) -> Result<(), String> {
         move || while io::stdin().read_exact(&mut [0]).is_ok() && heard.send(()).is_ok() {},
     );
     while heartbeats.recv_timeout(AGENT_SILENCE_MAX).is_ok() {
+        #[expect(clippy::disallowed_methods, reason = "file times are wall time")]
+        let now = SystemTime::now();
         // No error may keep this process from healing.
-        let _ = heartbeat.set_modified(SystemTime::now());
+        let _ = heartbeat.set_modified(now);
     }
 
     take_over(dir, Some(agent), None).map(drop)
