@@ -41,6 +41,9 @@ struct Progress {
     has_transactional_commit: bool,
     /// The first OffsetCommit beyond `covered`.
     outside: Option<Origin>,
+    /// Whether such a commit came after the first transactional write. A consumer that had finished by then is no
+    /// part of a pipeline.
+    overlaps_transactions: bool,
 }
 
 #[derive(Default)]
@@ -48,6 +51,7 @@ pub(super) struct Transactions {
     /// By transactional id.
     open: HashMap<String, Transaction>,
     open_entries: usize,
+    has_transactional_write: bool,
     progress: BTreeMap<GroupPartition, Progress>,
     /// For each topic, the first topic of the latest transaction without offsets that wrote to it. Topics with the same
     /// entry are written together.
@@ -74,6 +78,7 @@ impl Transactions {
         match event {
             Event::Produce(batch) => {
                 if let Some(id) = &batch.transactional_id {
+                    self.has_transactional_write = true;
                     let topics = &mut self.open.entry(id.clone()).or_default().topics;
                     self.open_entries += usize::from(topics.insert(batch.topic.clone()));
                 }
@@ -135,6 +140,7 @@ impl Transactions {
         let progress = self.progress.entry(of.clone()).or_default();
         if offset > progress.covered {
             progress.outside.get_or_insert_with(|| origin.clone());
+            progress.overlaps_transactions |= self.has_transactional_write;
         }
         Commit {
             of,
@@ -194,7 +200,9 @@ impl Transactions {
                 format!(
                     "group {group} committed an offset that none of its transactions had committed"
                 )
-            } else if let Some(output) = output {
+            } else if let Some(output) = output
+                && progress.overlaps_transactions
+            {
                 format!(
                     "group {group} committed by itself, while transactions without offsets wrote to {}",
                     sanitize(output)

@@ -234,6 +234,12 @@ fn offsets_outside_a_transaction_fail_once_they_have_duplicated_a_record() {
                 "fetch 0 r, write 9, end, kill, resume 0, write 9, end, write 0, send-offset 1, end",
             ),
             (NotChecked, "write 0 orders, end, fetch 0 rC, commit 1"),
+            // A consumer that ends before the first transaction, and a pipeline that commits ahead of each one.
+            (NotChecked, "fetch 0 rr, commit 2, write 0, end"),
+            (
+                Warns,
+                "fetch 0 rr, commit 1, write 0, end, commit 2, write 1, end",
+            ),
         ],
     );
 }
