@@ -97,7 +97,7 @@ fn the_kafka_port_is_enough_to_find_a_dead_node() {
     expect(&three, "check lag", 0, "every replica is in the ISR");
     expect(&three, "check lag --warn 5", 3, "are times");
     expect(&three, "check clock", 3, "UNKNOWN");
-    expect(&three, "node restart-check 1", 0, "is safe to stop");
+    expect(&three, "node restart-check 1", 11, "it is unknown whether");
 
     three.cluster.node_mut(3).kill().unwrap();
     expect(&three, "wait leader orders/0", 0, "has a leader");

@@ -163,7 +163,7 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
             ("", r#"{"dry_run":true}"#)
         }
         "/v1/placement/balance-leaders" => ("", r#"{"dry_run":true}"#),
-        "/v1/upgrade/finalize" => ("", r#"{"level":1,"dry_run":true}"#),
+        "/v1/upgrade/finalize" => ("", r#"{"level":2,"dry_run":true}"#),
         "/v1/topics/create" => ("", r#"{"name":"fresh","configs":{"retention.ms":"1"}}"#),
         "/v1/restores/start" => ("", r#"{"address":"file:///nowhere","dry_run":true}"#),
         "/v1/restores/resume-retention" => ("", r#"{"all":true,"dry_run":true}"#),

@@ -4,7 +4,13 @@ use super::console::{Broker, Console, Situation};
 use super::referee::partitions_of;
 
 pub(super) fn run(console: &mut Console<'_>) {
-    let has_mover = console.broker != Broker::ChronikKafkaPort;
+    let has_mover = match console.broker {
+        Broker::Kafka | Broker::OldestKafka => true,
+        // An admin port without TLS would ignore the login, so `chronikctl` does not use it.
+        Broker::Chronik => console.situation != Situation::DescribeOnly,
+        Broker::ChronikKafkaPort => false,
+    };
+    let plan = format!("plan-{:?}.json", console.situation);
     if has_mover && console.situation != Situation::DescribeOnly {
         add_and_remove_a_replica(console);
     }
@@ -12,9 +18,12 @@ pub(super) fn run(console: &mut Console<'_>) {
     // Chronik moves nothing without its admin port.
     let mut expect =
         |line: &str, codes: &[i32]| console.expect(line, if has_mover { codes } else { &[2] });
-    expect("rebalance plan --goal leaders --save plan.json", &[0]);
-    expect("rebalance verify plan.json", &[0, 10]);
-    expect("rebalance apply plan.json --dry-run", &[0]);
+    expect(
+        &format!("rebalance plan --goal leaders --save {plan}"),
+        &[0],
+    );
+    expect(&format!("rebalance verify {plan}"), &[0, 10]);
+    expect(&format!("rebalance apply {plan} --dry-run"), &[0]);
     expect("rebalance status", &[0]);
     expect("rebalance throttle 1MiB/s --dry-run", &[0]);
     expect("topic set-replication-factor orders -r 4 --dry-run", &[11]);
